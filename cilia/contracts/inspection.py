@@ -44,7 +44,7 @@ class PolicyState(Message, frozen=True):
 
     conditions: tuple[Condition, ...] = ()
     selects: int | None = None
-    """Number of endpoints that the policy selects; None for kinds that select no endpoints."""
+    """Number of endpoints and nodes that the policy selects; None for kinds that select neither."""
     stragglers: tuple[NodeName, ...] = ()
     """The first few nodes that have not applied the policy yet."""
     unenforced: tuple[str, ...] = ()
@@ -57,6 +57,11 @@ class Spread(Message, frozen=True):
 
     nodes: int = 0
     late: int = 0
+    host_state: str = ""
+    """The worst state of a selected node that lacks the policy's host specs, such as
+    ``RolledBack``, or ``HostFirewallOff``. Empty if there is none.
+    """
+    host_problem: str = ""
 
 
 class PolicyStates(Message, frozen=True):

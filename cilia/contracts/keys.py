@@ -32,6 +32,7 @@ key                                            value                      lease 
                                                PolicyObject`
 ``<root>/policy-cause``                        :class:`Cause` of the      none       policy
                                                newest change of policies
+``<root>/host-policy/...``                     see :class:`HostKeys`      none       policy
 ``<root>/secrets-version``                     empty: written with each   none       policy
                                                change of a secret
 ``cilia/policy-secrets/v1/<cluster>/           a secret with its values;  none       policy
@@ -156,6 +157,22 @@ class ExportKeys:
         """
 
 
+class HostKeys:
+    """Builds the etcd keys of the host firewall, which only the policy component writes."""
+
+    def __init__(self, root: str) -> None:
+        self.root = root + "host-policy/"
+        self.documents = self.root + "documents/"
+        """Prefix followed by a digest. The value is a ``PolicyObject`` that versions refer to."""
+        self.versions = self.root + "versions/"
+        self.assignments = self.root + "assignments/"
+        self.reports = self.root + "reports/"
+        self.head = self.root + "head"
+        """Written with each change of documents, versions and assignments, to detect conflicts."""
+        self.manual = self.root + "manual"
+        """Written with a change that needs confirmation, and deleted once that is assigned."""
+
+
 class Keys:
     """Builds the etcd keys and key prefixes of one cluster."""
 
@@ -182,6 +199,7 @@ class Keys:
         self.findings = self.root + "operator/findings/"
         self.policies = self.root + "policies/"
         self.policy_cause = self.root + "policy-cause"
+        self.hosts = HostKeys(self.root)
         self.policy_revisions = f"cilia/history/v1/{cluster}/policies/"
         """Prefix of the policy history. It is outside the root, so that watches skip it."""
         self.policy_secrets = f"cilia/policy-secrets/v1/{cluster}/"

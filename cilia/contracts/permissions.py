@@ -90,7 +90,13 @@ def in_etcd(keys: Keys, service: Role) -> KeyPermissions:
     owned = {
         Role.IPAM: (keys.nodes, keys.ipam, keys.endpoints),
         Role.IDENTITY: (keys.all_identities, keys.endpoints),
-        Role.POLICY: (keys.policy_cause, keys.policy_revisions, keys.policy_secrets, keys.secrets_version),
+        Role.POLICY: (
+            keys.policy_cause,
+            keys.policy_revisions,
+            keys.policy_secrets,
+            keys.secrets_version,
+            keys.hosts.root,
+        ),
         Role.RECORDER: (keys.flows,),
         Role.OPERATOR: (keys.findings,),
         Role.LOADBALANCER: (keys.loadbalancer, keys.service_revisions),

@@ -66,6 +66,7 @@ class IdentityCache:
         self._keys = keys
         self._cidrs_match_nodes = cidrs_match_nodes
         self._about_addresses = (keys.node_labels, address_keys(keys), held_keys(keys))
+        self._policies = (*keys.policy_prefixes, keys.hosts.documents)
         self.addresses_changed = Broadcast()
         self.address_changes = 0
         """Number of notifications of ``addresses_changed``."""
@@ -76,7 +77,7 @@ class IdentityCache:
             keys.identity_refs,
             keys.identities_unused,
             keys.endpoints,
-            *keys.policy_prefixes,
+            *self._policies,
             keys.nodes,
             keys.services,
             keys.numbering,
@@ -207,7 +208,7 @@ class IdentityCache:
             identity = Identity(int(key.removeprefix(keys.identities_unused)))
             self.marks[identity] = revision
             return self._prefix_changes(identity)
-        elif key.startswith(keys.policy_prefixes):
+        elif key.startswith(self._policies):
             policy = _POLICY_DECODER.decode(value)
             self._require_identities(key, tuple(map(prefix_labels, stored_prefixes(policy))))
             self._put_criteria(key, node_criteria_of(policy))
@@ -237,7 +238,7 @@ class IdentityCache:
             identity = Identity(int(key.removeprefix(keys.identities_unused)))
             self.marks.pop(identity, None)
             return self._prefix_changes(identity)
-        elif key.startswith(keys.policy_prefixes):
+        elif key.startswith(self._policies):
             self._require_identities(key, ())
             self._put_criteria(key, ())
             self._require_backend_identities(self._services.set_references(key, frozenset()))

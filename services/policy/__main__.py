@@ -27,7 +27,7 @@ async def run(config: Config) -> None:
         cluster=config.cluster,
         shared_secret_namespaces=frozenset(config.shared_secret_namespaces),
     )
-    await service.run(config, EngineResolver(cache, options), PolicyReader(cache).read)
+    await service.run(config, EngineResolver(cache, options), PolicyReader(cache, config.host_firewall).read)
 
 
 def main() -> NoReturn:

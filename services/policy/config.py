@@ -1,6 +1,7 @@
 """Settings of the policy component."""
 
 from ipaddress import ip_address
+from typing import Literal
 
 from cilia.contracts.names import LABEL_IN_WORDS, is_label
 from cilia.errors import BadConfig, check_setting
@@ -32,6 +33,12 @@ class Config(ReplicaConfig, frozen=True, kw_only=True):
     """
     flat_form_seconds: float = 21_600.0
     """Time for which the flat form is kept after an older agent or another program has read it."""
+    host_firewall: bool = False
+    """Enforce the policies that have a ``nodeSelector``. Set it on all replicas and all agents."""
+    host_probation_seconds: float = 180.0
+    """Time after which a node rolls back a host policy that is not confirmed."""
+    host_confirmation: Literal["auto", "manual"] = "auto"
+    """With ``manual``, each change of host policies needs ``cilia policy confirm``."""
 
     def __post_init__(self) -> None:
         super().__post_init__()
@@ -39,6 +46,8 @@ class Config(ReplicaConfig, frozen=True, kw_only=True):
             raise BadConfig("shared_form_identities", self.shared_form_identities, reason="must not be negative")
         if not self.flat_form_seconds >= 1:
             raise BadConfig("flat_form_seconds", self.flat_form_seconds, reason="must be at least 1")
+        if not 1 <= self.host_probation_seconds <= 86_400:
+            raise BadConfig("host_probation_seconds", self.host_probation_seconds, reason="must be 1 to 86400")
         for namespace in self.shared_secret_namespaces:
             if not is_label(namespace):
                 reason = f"is not a valid namespace: {LABEL_IN_WORDS}"

@@ -10,6 +10,7 @@ from collections.abc import Iterable
 from functools import partial
 
 from cilia.bus import Bus
+from cilia.contracts.host_policy import is_host_version
 from cilia.contracts.ids import Identity
 from cilia.contracts.keys import Keys
 from cilia.contracts.policy_edits import POLICY_EDITS
@@ -30,6 +31,7 @@ from services.policy.changes.applied import report_applied
 from services.policy.changes.broken_files import BrokenFiles
 from services.policy.changes.capacity import Admission, MapCapacities
 from services.policy.changes.dns_rules import check_dns_rules
+from services.policy.changes.host_capacity import HostAdmission
 from services.policy.changes.layer7 import admit_layer7
 from services.policy.changes.prefix_reservation import PrefixReservation
 from services.policy.changes.store import Store
@@ -37,6 +39,7 @@ from services.policy.changes.tiers import check_tiers
 from services.policy.changes.watchers import sync_source
 from services.policy.config import Config
 from services.policy.history.restores import RestoreLog
+from services.policy.hosts.cache import HostCache
 from services.policy.inspection.change_waiter import ChangeWaiter
 from services.policy.inspection.inspector import Inspector
 from services.policy.inspection.views import make_views
@@ -53,6 +56,7 @@ from services.policy.resolution.informer import PolicyInformer
 from services.policy.resolution.layout import record_layout
 from services.policy.resolution.resolver import EngineResolver
 from services.policy.resolution.services import ResolvedServices
+from services.policy.rollout.assembly import HostRollout
 from services.policy.secrets.requests import SecretRequests
 from services.policy.secrets.store import make_vault
 
@@ -61,7 +65,7 @@ async def run(config: Config, resolver: EngineResolver, parse: Parse) -> None:
     """Run the component until it receives a stop signal."""
     async with open_resources("policy", config) as resources:
         bus, etcd, mirror = resources.bus, resources.etcd, resources.mirror
-        informer, metrics = _make_informer(resources, resolver), Metrics()
+        informer, metrics = _make_informer(resources, config, resolver), Metrics()
         keys, ledger, progressed = informer.keys, informer.ledger, informer.progressed
         history, capacities = History(etcd, keys.policy_revisions), MapCapacities(bus)
         confirm = mirror.confirm_complete
@@ -72,6 +76,7 @@ async def run(config: Config, resolver: EngineResolver, parse: Parse) -> None:
         _register_metrics(metrics, informer)
         register_metrics(metrics, lambda: newest.progress, propagation)
         store = _make_store(bus, informer, capacities, services)
+        hosts = HostRollout(resources, config, informer, _make_reservation(bus, informer))
         checks = (
             partial(check_dns_rules, informer),
             partial(admit_layer7, informer),
@@ -81,7 +86,7 @@ async def run(config: Config, resolver: EngineResolver, parse: Parse) -> None:
         inspector, changes = Inspector(informer, waiter), ChangeWaiter(informer, waiter)
         requests = Requests(store, parse, history, changes.wait, informer.explain, informer.verdict_keys, *checks)
         files = BrokenFiles(etcd, keys, partial(sync_source, mirror.barrier, requests.sync), inspector.summary)
-        calls = {**requests.calls, **secrets.calls, **inspector.calls, **files.calls}
+        calls = {**requests.calls, **secrets.calls, **inspector.calls, **files.calls, **hosts.calls}
         calls |= POLICY_SERVICES.handled_by(services.list_parts) | POLICY_EDITS.handled_by(informer.edits)
         finder = ConfirmingNodeFinder(informer, waiter.known, waiter.stragglers)
         calls |= POLICY_KNOWN.handled_by(finder.list_or_wait)
@@ -97,6 +102,7 @@ async def run(config: Config, resolver: EngineResolver, parse: Parse) -> None:
                 "flat readers": form.serve_flat_readers,
                 "acknowledgements": lambda: receive_acknowledgements(bus, ledger, capacities.learn, progressed),
                 "unproven nodes": finder.poll_many_nodes,
+                "host assignments": hosts.publish,
                 "inspection": inspector.read_ahead,
                 "newest revision": newest.track_progress,
                 "history": lambda: history.prune_while_leader(lambda: resources.election.leading),
@@ -105,6 +111,7 @@ async def run(config: Config, resolver: EngineResolver, parse: Parse) -> None:
                 "secrets": secrets.announce,
                 "gateway secrets": secrets.check_for_gateways,
                 "form": form.choose,
+                "host versions": hosts.assigner.run,
                 "vault": secrets.vault.run,
                 "applied": partial(report_applied, informer),
                 "restores": RestoreLog(etcd, keys).run,
@@ -113,12 +120,12 @@ async def run(config: Config, resolver: EngineResolver, parse: Parse) -> None:
             ready=informer.ready,
             metrics=metrics,
             withheld=(POLICY_SECRET_FETCH, POLICY_KNOWN),
-            warnings=lambda: (*secrets.warnings, *form.warnings),
+            warnings=lambda: (*secrets.warnings, *form.warnings, *hosts.warnings),
             can_share_rules=True,
         ).run()
 
 
-def _make_informer(resources: Resources, resolver: EngineResolver) -> PolicyInformer:
+def _make_informer(resources: Resources, config: Config, resolver: EngineResolver) -> PolicyInformer:
     nodes, turns = IdentityNodes(), EngineLock()
     return PolicyInformer(
         etcd=resources.etcd,
@@ -130,15 +137,22 @@ def _make_informer(resources: Resources, resolver: EngineResolver) -> PolicyInfo
         ledger=RealisationLedger(nodes),
         policies=TablePublisher(resources.bus, POLICIES),
         resolved=_publisher_of_resolved(resources.bus, resolver, turns, nodes),
+        hosts=HostCache(Keys(config.cluster), resources.bus, is_enabled=config.host_firewall),
+    )
+
+
+def _make_reservation(bus: Bus, informer: PolicyInformer) -> PrefixReservation:
+    return PrefixReservation(
+        bus, informer.nodes, informer.named_prefixes, informer.reach, lambda: informer.mirror.barrier.is_recovering
     )
 
 
 def _make_store(bus: Bus, informer: PolicyInformer, capacities: MapCapacities, services: ResolvedServices) -> Store:
     etcd, keys = informer.etcd, informer.keys
-    prefixes = PrefixReservation(
-        bus, informer.nodes, informer.named_prefixes, informer.reach, lambda: informer.mirror.barrier.is_recovering
+    prefixes, hosts = _make_reservation(bus, informer), HostAdmission(informer, capacities.for_nodes)
+    admission = Admission(
+        informer.resolver, informer.turns, informer.nodes, hosts.room_for_pods, check_hosts=hosts.check
     )
-    admission = Admission(informer.resolver, informer.turns, informer.nodes, capacities.for_nodes)
     kinds = partial(require_known_kinds, bus, informer.mirror.barrier, informer.stored)
     return Store(
         etcd,
@@ -157,7 +171,8 @@ def _publisher_of_resolved(
 ) -> TablePublisher[SubjectKey, PolicyEntry]:
     def subscribers_of(shard: str) -> Iterable[str] | None:
         subject = Identity(int(shard))
-        return None if is_shared_set(subject) or subject == SHARED_RULES else nodes.counts.get(subject, ())
+        is_for_many = is_shared_set(subject) or subject == SHARED_RULES or is_host_version(subject)
+        return None if is_for_many else nodes.counts.get(subject, ())
 
     return TablePublisher(bus, RESOLVED, computed=resolver.rows, turn=turns.lock, subscribers_of=subscribers_of)
 

@@ -3,6 +3,7 @@
 from collections.abc import Collection, Iterable, Iterator, Mapping
 from dataclasses import replace
 from functools import cache, partial
+from typing import Final
 
 from cilia.contracts.labels import NODE
 from cilia.policy.engine.rules import (
@@ -22,10 +23,12 @@ from cilia.policy.engine.rules import (
 )
 from cilia.policy.engine.unreadable_groups import with_fallbacks
 
+NODE_SOURCES: Final = (ANY_SOURCE, "k8s", NODE)
+
 
 def node_view(labels: Mapping[str, str]) -> LabelView:
     """Return a node's labels under all sources that a ``nodeSelector`` may name."""
-    view = {(source, key): value for key, value in labels.items() for source in (ANY_SOURCE, "k8s", NODE)}
+    view = {(source, key): value for key, value in labels.items() for source in NODE_SOURCES}
     return view | {(RESERVED, "host"): ""}
 
 

@@ -51,7 +51,7 @@ def _fqdns_of(layer7: Layer7) -> NamePatterns:
 def names_by_spec(policy: Policy) -> set[NameLists]:
     """Return the lists that each spec needs by itself, taking its DNS rules' peers as distinct."""
     key, cookie, found = policy.key, policy.cookie, set[NameLists]()
-    for spec in policy.specs:
+    for spec in policy.all_specs:
         fqdns = (each for rule in spec.rules if rule.fqdns for each in expand_rule(rule, key, cookie, lambda _: ()))
         dns = {_merge_patterns(frozenset({(key, cookie, rule.dns)})).names for rule in spec.rules if rule.dns}
         if lists := names_in([merge_names(fqdns), standalone_entries(policy, spec)]) | dns:

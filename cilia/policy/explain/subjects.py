@@ -26,12 +26,13 @@ def find_isolation(engine: Engine, subject: Identity, *, egress: bool) -> Isolat
     isolated.
     """
     specs = sorted((spec.audit, key) for key, spec in engine.specs_of(subject) if spec.isolates(egress))
-    is_closed = engine.mode is Mode.ALWAYS or subject == INIT
+    version = engine.hosts.versions.get(subject)
+    is_closed = (engine.mode is Mode.ALWAYS and not version) or subject == INIT
     if engine.mode is Mode.NEVER or not (specs or is_closed):
         return None
     is_enforced = is_closed or not all(audit for audit, _ in specs)
     keys = dict.fromkeys(key for audit, key in specs if not (audit and is_enforced))
-    return Isolation(tuple(keys)[:MAX_ISOLATING], audited=engine.audit or not is_enforced)
+    return Isolation(tuple(keys)[:MAX_ISOLATING], audited=(version or engine).audit or not is_enforced)
 
 
 def guess_label(engine: Engine, selector: Selector, living: Container[Identity]) -> str:

@@ -6,11 +6,13 @@ from functools import partial
 from hashlib import blake2b
 from typing import Final
 
+from cilia.contracts.host_policy import CONFIRM
 from cilia.contracts.names import is_label, is_subdomain
 from cilia.contracts.tables import policy_object_key
 from cilia.policy.language.cluster_policy import KCNP
 from cilia.policy.language.documents import Value
 from cilia.policy.language.enforcement import AUDIT, SHADOW
+from cilia.policy.language.hosts import AUTOMATIC, MANUAL
 from cilia.policy.language.left_out import DENY_ONLY, LEFT_OUT, ORIGINAL_NAME, REDUCED_FROM
 from cilia.policy.language.objects import write_json
 from cilia.policy.language.parse import CCNP, CIDR_GROUP, CNP, KINDS, NP, parse_object
@@ -59,6 +61,8 @@ class Outline:
         annotations: Body = {LEFT_OUT: text, REDUCED_FROM: digest_of(self.source)}
         modes = fields_of(given.get("annotations"))
         annotations |= {key: modes[key] for key in (AUDIT, SHADOW) if modes.get(key) == "true"}
+        if self.key.startswith(CCNP) and modes.get(CONFIRM, AUTOMATIC) != AUTOMATIC:
+            annotations[CONFIRM] = MANUAL
         if isinstance(original := modes.get(ORIGINAL_NAME), str):
             annotations[ORIGINAL_NAME] = original
         labels = {key: value for key, value in fields_of(given.get("labels")).items() if isinstance(value, str)}
@@ -90,13 +94,16 @@ def outline_of(key: str, source: Value, *, has_previous: bool) -> Outline | None
         is_for_nodes = "nodeSelector" in fields and fields.keys().isdisjoint(("endpointSelector", "podSelector"))
         if has_previous and not is_for_nodes and not (fields and spec.knows_pods):
             return None
-        if is_for_nodes or not fields or not (spec.knows_pods or namespace):
+        if is_for_nodes and kind == CCNP:  # leaving it out would open the nodes
+            spec = outline_cilium(fields, path, outside, "nodeSelector")
+        if (is_for_nodes and kind != CCNP) or not fields or not (spec.knows_pods or namespace):
             notes.append(f"{path} is left out (it has no valid selector of pods)")
         else:
             specs[path] = spec
             notes += spec.notes
     rules = [forms for spec in specs.values() for _, forms in spec.rules]
-    return Outline(key, body, rules, notes, partial(_write_specs, specs)) if specs else None
+    has_pods = any("nodeSelector" not in spec.frame for spec in specs.values())
+    return Outline(key, body, rules, notes, partial(_write_specs, specs)) if has_pods else None
 
 
 def _outline_cluster_policy(key: str, body: Body, outside: Body) -> Outline | None:

@@ -36,7 +36,7 @@ class SpecOutline:
         """Return the spec, taking one form for each rule."""
         sections: dict[str, list[Value]] = {name: [] for name in cilium.SECTIONS}
         extra: dict[tuple[str, str], Value] = {}
-        keeps_indices = "endpointSelector" in self.frame and len(self.rules) <= _NUMBERED_RULES
+        keeps_indices = "podSelector" not in self.frame and len(self.rules) <= _NUMBERED_RULES
         for (section, _), form in zip(self.rules, chosen, strict=False):
             own, denies = form.allows, form.denies
             if keeps_indices and section.endswith("Deny"):
@@ -67,10 +67,10 @@ class SpecOutline:
         return guessed
 
 
-def outline_cilium(body: Body, path: str, outside: Body) -> SpecOutline:
+def outline_cilium(body: Body, path: str, outside: Body, subject: str = "endpointSelector") -> SpecOutline:
     """Reduce a spec of Cilium's kinds. ``outside`` has the unknown fields of its object."""
-    spec, known = SpecOutline(), ("endpointSelector", *_HARMLESS_FIELDS[:-1])
-    spec.select("endpointSelector", body.get("endpointSelector"), cilium_key, path)
+    spec, known = SpecOutline(), (subject, *_HARMLESS_FIELDS[:-1])
+    spec.select(subject, body.get(subject), cilium_key, path)
     guessed = spec.guess_fields({join_path(path, key): body[key] for key in body if key not in known} | outside, path)
     for name in filter(body.__contains__, ("enableDefaultDeny", "labels", "description", "log")):
         alone: Body = {"endpointSelector": {}, "ingress": [{}], name: body[name]}

@@ -36,10 +36,10 @@ def freeze_part(parsed: ParsedPolicy, indexes: tuple[int, ...] = ()) -> VersionP
     A new description, selector or spec for pods therefore starts no probation.
     """
     policy, document = parsed.policy, parsed.document
-    needed = select_specs(policy, indexes) if indexes else Policy(policy.key, (), group=policy.group)
     if not parsed.problem:
+        policy = select_specs(policy, indexes) if indexes else Policy(policy.key, (), group=policy.group)
         document, indexes = _reduce(parsed, indexes), tuple(range(len(indexes)))
-    return VersionPart(PolicyObject(parsed.kind, "", parsed.name, document, prefixes=prefixes_of(needed)), indexes)
+    return VersionPart(PolicyObject(parsed.kind, "", parsed.name, document, prefixes=prefixes_of(policy)), indexes)
 
 
 def _reduce(parsed: ParsedPolicy, indexes: tuple[int, ...]) -> str:

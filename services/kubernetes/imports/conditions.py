@@ -85,6 +85,9 @@ def _enforced_condition(found: ImportedObject, state: PolicyState, spread: Sprea
         if condition in state.conditions:
             return Condition(ENFORCED, FALSE, reason, message)
     text = f"enforced on {spread.nodes - spread.late} of {spread.nodes} nodes"
+    if spread.host_state:
+        text = f"{text}; {spread.host_problem}" if spread.nodes else spread.host_problem
+        return Condition(ENFORCED, FALSE, spread.host_state, text[:MAX_MESSAGE_LENGTH])
     if not spread.late:
         return Condition(ENFORCED, TRUE, "Realised", text if spread.nodes else f"{text}: it selects no pod")
     previous = found.status.condition(ENFORCED)

@@ -53,6 +53,7 @@ class SavedKeys:
             *(keys.identities, keys.identity_values, keys.identity_refs, address_keys(keys), held_keys(keys)),
             *(keys.remote_nodes, keys.remote_identities, keys.remote_encryption),
             keys.loadbalancer + "gateway-reports/",  # so that no Gateway's status flaps
+            keys.hosts.root,  # so that each node's confirmed host version stays resolved
         )
         derived = (
             *(keys.endpoints, keys.stale, keys.identities_unused, keys.findings, keys.policy_cause),

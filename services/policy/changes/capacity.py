@@ -139,6 +139,7 @@ class Admission:
     capacities: Callable[[set[NodeName]], Awaitable[Mapping[NodeName, int]]]
     names: NameCapacity = field(default_factory=NameCapacity)
     may_overflow: bool = False
+    check_hosts: Callable[[DesiredPolicies], Awaitable[None]] | None = None
 
     def allowing_overflow(self) -> "Admission":
         """Return an admission that never raises TooManyEntries."""
@@ -210,6 +211,8 @@ class Admission:
     async def _check(
         self, desired: DesiredPolicies, tried: DryRunResult, *, is_forecast: bool
     ) -> tuple[NodeForecast, ...]:
+        if self.check_hosts and not self.may_overflow:
+            await self.check_hosts(desired)
         sizes = tried[0]
         if sizes.extent is None or sizes.layer7_problem:
             return await self._check_capacity(desired, *tried)

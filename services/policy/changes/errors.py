@@ -101,11 +101,12 @@ class TooManyHttpRules(Refused):
 
 
 class TooManyEntries(Refused):
-    """A change doesn't fit the policy map of a node."""
+    """A change doesn't fit the policy map of a node. The subject None is the node itself."""
 
-    def __init__(self, policy: str, subject: Identity, entries: int, node: NodeForecast) -> None:
+    def __init__(self, policy: str, subject: Identity | None, entries: int, node: NodeForecast) -> None:
+        user = "the host firewall" if subject is None else f"identity {subject}"
         text = (
-            f"{policy}: identity {subject} needs {entries:,} policy map entries; {node.node} would need "
+            f"{policy}: {user} needs {entries:,} policy map entries; {node.node} would need "
             f"{node.peak:,} during the update and {node.entries:,} afterwards, but its map holds {node.capacity:,}"
         )
         super().__init__(Problem(ProblemCode.EXHAUSTED, text, field=policy, value=str(entries)))

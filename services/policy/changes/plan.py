@@ -28,6 +28,7 @@ class ChangeCause:
     time_ns: int = field(default_factory=time.time_ns)
     message: str = ""
     fence: Fence | None = None
+    needs_confirmation: bool = False
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -16,6 +16,7 @@ from cilia.policy.language.warnings import policy_warnings
 from cilia.policy.stored.policies import prefixes_of
 from cilia.replica.history import check_text
 from services.policy.changes.plan import ChangeCause
+from services.policy.hosts.progress import FIREWALL_OFF
 from services.policy.resolution.parse_cache import ParseCache
 
 
@@ -27,7 +28,13 @@ def read_cause(request: ChangeOfPolicies, call: str, author: str) -> ChangeCause
     """
     for field, text in (("author", author), ("cause", request.cause), ("message", request.message)):
         check_text(field, text)
-    return ChangeCause(request.cause or call, author, message=request.message, fence=request.fence)
+    return ChangeCause(
+        request.cause or call,
+        author,
+        message=request.message,
+        fence=request.fence,
+        needs_confirmation=request.needs_confirmation,
+    )
 
 
 @dataclass(frozen=True, slots=True)
@@ -46,6 +53,7 @@ class PolicyReader:
     """
 
     cache: ParseCache
+    has_host_firewall: bool = False
 
     def read(self, request: ApplyPolicies, edited: Sequence[PolicyObject] = ()) -> ParsedPolicies:
         """Parse all policies of a request.
@@ -88,4 +96,7 @@ class PolicyReader:
             self.cache.put(row, each)
             rows.append(row)
         warnings = {each.key: each.warnings + policy_warnings(each.kind, each.document) for each in parsed}
+        for each in parsed:
+            if each.policy.host_specs and not self.has_host_firewall:
+                warnings[each.key] += (FIREWALL_OFF,)
         return ParsedPolicies(rows, warnings, [each.policy for each in parsed])

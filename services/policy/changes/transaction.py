@@ -53,6 +53,8 @@ def _operations(keys: Keys, plan: ChangePlan) -> list[Op]:
         delete(keys.policy(key)) if row is None else put(keys.policy(key), msgspec.json.encode(row))
         for key, row in plan.changed.items()
     ]
+    if cause.needs_confirmation:
+        writes.append(put(keys.hosts.manual, b""))
     known = put(keys.policy_cause, msgspec.json.encode(Cause(traceparent(), cause.time_ns)))
     revision = PolicyRevision(cause.author, cause.time_ns, cause.text, steps, cause.message)
     return [*writes, known, record_change(keys.policy_revisions, revision)]

@@ -48,7 +48,7 @@ def scope_of_services(engine: Engine, keys: Collection[str]) -> ChangeScope:
             prefixes.update(listed_prefixes(services.parts_of(part.service)))
     specs = [spec for key in policies for spec in engine.policy(key).specs]
     needs = RuleNeeds(dns_proxy=any(rule.dns and rule.services for spec in specs for rule in spec.rules))
-    return ChangeScope(_subjects(engine, specs, ()), needs, _texts(prefixes))
+    return ChangeScope(_subjects(engine, specs, engine.hosts.versions_of(policies)), needs, _texts(prefixes))
 
 
 def _subjects(engine: Engine, specs: Iterable[Spec], changed: Iterable[Identity]) -> set[Identity]:

@@ -27,6 +27,7 @@ from cilia.contracts.realisation import SERVICE_KEYS, Realised, WaitRealised
 from cilia.errors import Refused
 from cilia.rpc.fanout import Fanout
 from cilia.rpc.node_poll import NO_RESPONSE, NodePoll, summarize_reasons
+from services.policy.hosts.progress import affected_nodes, wait_for_hosts
 from services.policy.inspection.change_scope import ChangeScope, scope_of_policies, scope_of_services
 from services.policy.realisation.waiter import MAX_SECONDS, RevisionWaiter, first_obstacle
 from services.policy.resolution.informer import PolicyInformer
@@ -44,6 +45,27 @@ class ChangeWaiter:
 
     async def wait(self, request: WaitRealised) -> Realised:
         """Wait until a change is usable. On timeout, return the stragglers and their reasons."""
+        informer, began = self.informer, asyncio.get_running_loop().time()
+        if not informer.hosts.is_enabled:
+            return await self._wait_for_pods(request)
+        revision, seconds = (
+            request.revision or informer.ledger.newest,
+            min(max(request.timeout_seconds, 0), MAX_SECONDS),
+        )
+        reaching = informer.progressed.wait_until(lambda: informer.hosts.revision >= revision)
+        if not await finishes_within(max(seconds, AGENT_SECONDS), reaching):
+            return Realised(revision, False)
+        nodes = affected_nodes(informer.hosts, request.keys or self._keys_at(request.revision))
+        left = began + seconds - asyncio.get_running_loop().time()
+        progress = await self._wait_for_pods(WaitRealised(revision, left, request.keys))
+        if not nodes:
+            return progress
+        return await wait_for_hosts(informer.hosts, nodes, progress, began=began, deadline=began + seconds)
+
+    def _keys_at(self, revision: Revision) -> tuple[str, ...]:
+        return tuple(key for key, each in self.informer.stored.items() if each.revision == revision)
+
+    async def _wait_for_pods(self, request: WaitRealised) -> Realised:
         if request.keys is None:
             return await self.revisions.wait(request)
         now, seconds = asyncio.get_running_loop().time, min(max(request.timeout_seconds, 0.0), MAX_SECONDS)
@@ -70,7 +92,7 @@ class ChangeWaiter:
         informer, engine = self.informer, self.informer.resolver.current()
         if is_of_services:
             return scope_of_services(engine, keys)
-        keys = keys or tuple(key for key, each in informer.stored.items() if each.revision == revision)
+        keys = keys or self._keys_at(revision)
         return scope_of_policies(engine, keys, informer.ledger.subjects_of(revision))
 
     async def _ask_nodes(self, poll: NodePoll, scope: ChangeScope, unconfirmed: Revision) -> None:
@@ -81,7 +103,7 @@ class ChangeWaiter:
 
         if not (unconfirmed or scope.prefixes or scope.needs != RuleNeeds()):
             return
-        bus, nodes, time_slice = self.revisions.bus, set[NodeName](), TimeSlice()
+        bus, nodes, time_slice = self.revisions.bus, self.informer.hosts.stored.nodes_with(scope.subjects), TimeSlice()
         for subject in scope.subjects:
             nodes.update(self.informer.nodes.counts.get(subject, ()))
             await time_slice.maybe_yield()

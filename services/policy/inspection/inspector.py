@@ -9,13 +9,13 @@ import re
 from collections import Counter
 from collections.abc import AsyncIterator, Callable, Iterable, Mapping, Sequence, Set
 from dataclasses import replace
-from functools import cache
+from functools import cache, partial
 from itertools import islice
 from typing import Final, TypeVar
 
 from msgspec import structs
 
-from cilia.concurrency.time_slice import TimeSlice
+from cilia.concurrency.time_slice import TimeSlice, run_sliced
 from cilia.contracts import inspection
 from cilia.contracts.ids import Identity, NodeName, Revision
 from cilia.contracts.inspection import (
@@ -47,6 +47,7 @@ from cilia.rpc.calls import Calls
 from services.policy.changes.layer7 import stored_layer7_warnings
 from services.policy.changes.plan import object_key
 from services.policy.changes.tiers import tier_warnings
+from services.policy.hosts.progress import Unsettled, find_lacking, find_unsettled, select_nodes, with_host_problem
 from services.policy.inspection.traits import Traits, find_conditions, read_traits
 from services.policy.realisation.waiter import RevisionWaiter
 from services.policy.resolution.informer import PolicyInformer
@@ -99,8 +100,10 @@ class Inspector:
     async def states(self, request: InspectPolicies) -> PolicyStates:
         """Return the states of the requested policies."""
         policies, late = await self._read_traits(request), set(await self._waiter.stragglers(CONFIRM_SECONDS))
-        spreads = await self._rollout_progress(policies, late) if request.counts_nodes else {}
-        states, current = await self._states(policies, late), self._informer.resolver.current
+        hosts, has_hosts = self._informer.hosts, any(each.node_selectors for each in policies.values())
+        unsettled = await run_sliced(find_unsettled(hosts, hosts.names if has_hosts else ()))
+        spreads = await self._rollout_progress(policies, late, unsettled) if request.counts_nodes else {}
+        states, current = await self._states(policies, late, unsettled), self._informer.resolver.current
         layer7 = await stored_layer7_warnings(self._informer, spreads)
         async for key, found in self._map_in_batches([*spreads], lambda key: stored_policy_warnings(current(), key)):
             states[key] = structs.replace(states[key], warnings=layer7.get(key, ()) + found + policies[key].warnings)
@@ -140,7 +143,7 @@ class Inspector:
         few.
         """
         policies = await self._read_traits(request)
-        states = await self._states(policies, late=set())
+        states = await self._states(policies, late=set(), unsettled={})
         hints = {key: "" for key, state in states.items() if Condition.IDLE in state.conditions}
 
         def guess(key: str) -> str:
@@ -179,13 +182,18 @@ class Inspector:
 
         return Isolations(await find(egress=False), await find(egress=True))
 
-    async def _states(self, policies: Mapping[str, Traits], late: Set[NodeName]) -> dict[str, PolicyState]:
+    async def _states(
+        self, policies: Mapping[str, Traits], late: Set[NodeName], unsettled: Unsettled
+    ) -> dict[str, PolicyState]:
         cluster, states, time_slice = self._enforcement(), {}, TimeSlice()
         selected = self._map_in_batches([*policies], lambda key: self._select(policies[key].subjects or ()))
-        async for key, (identities, endpoints) in selected:
-            traits = policies[key]
+        async for key, (identities, pods) in selected:
+            traits, hosts = policies[key], self._informer.hosts
+            nodes = select_nodes(hosts, traits.node_selectors)
+            endpoints, lacking = pods + len(nodes), [each.node for each in find_lacking(hosts, key, nodes, unsettled)]
             has_subjects = traits.subjects is not None
             stragglers = await self._find_lagging_nodes(late, key, identities if has_subjects else None, time_slice)
+            stragglers = tuple(sorted({*stragglers, *lacking})[:MAX_STRAGGLERS])
             conditions = find_conditions(traits, cluster, endpoints=endpoints, is_late=bool(stragglers))
             states[key] = PolicyState(conditions, endpoints if has_subjects else None, stragglers, traits.unenforced)
             await time_slice.maybe_yield()
@@ -200,26 +208,37 @@ class Inspector:
     async def _count_conditions(self, policies: Sequence[Traits]) -> Counter[str]:
         informer, cluster = self._informer, self._enforcement()
 
-        def find(traits: Traits) -> tuple[Condition, ...]:
+        def has_pod(traits: Traits) -> bool:
             select, living = informer.resolver.current().select, informer.nodes.counts
-            has_endpoint = any(each in living for selector in traits.subjects or () for each in select(selector))
-            return find_conditions(traits, cluster, endpoints=has_endpoint, is_late=False)
+            return any(each in living for selector in traits.subjects or () for each in select(selector))
 
-        return Counter([each async for _, found in self._map_in_batches(policies, find) for each in found])
+        counts = Counter[str]()
+        async for traits, found in self._map_in_batches(policies, has_pod):
+            endpoints = found or len(select_nodes(informer.hosts, traits.node_selectors))
+            counts.update(find_conditions(traits, cluster, endpoints=endpoints, is_late=False))
+        return counts
 
-    async def _rollout_progress(self, policies: Mapping[str, Traits], late: Set[NodeName]) -> dict[str, Spread]:
+    async def _rollout_progress(
+        self, policies: Mapping[str, Traits], late: Set[NodeName], unsettled: Unsettled
+    ) -> dict[str, Spread]:
         counts, spreads, time_slice = self._informer.nodes.counts, {}, TimeSlice()
         is_proven = cache(self._informer.ledger.is_confirmed)  # many policies are of one revision
         selected = self._map_in_batches([*policies], lambda key: self._select(policies[key].subjects or ()))
         async for key, (identities, _) in selected:
-            nodes, revision, lacking = set[NodeName](), self._revision_of(key), 0
+            nodes, revision, lacking = set[NodeName](), self._revision_of(key), set[NodeName]()
             for each in identities:
                 nodes.update(counts.get(each, ()))
                 await time_slice.maybe_yield()
             for node in nodes & late:
-                lacking += not is_proven(node, revision)
+                if not is_proven(node, revision):
+                    lacking.add(node)
                 await time_slice.maybe_yield()
-            spreads[key] = Spread(len(nodes), lacking)
+            spreads[key] = Spread(len(nodes), len(lacking))
+            if selectors := policies[key].node_selectors:
+                hosts = self._informer.hosts
+                behind = find_lacking(hosts, key, chosen := select_nodes(hosts, selectors), unsettled)
+                lacking.update(each.node for each in behind)
+                spreads[key] = with_host_problem(hosts, Spread(len(nodes | chosen | lacking), len(lacking)), behind)
             await time_slice.maybe_yield()
         return spreads
 
@@ -265,14 +284,15 @@ class Inspector:
 
     async def _read_traits(self, request: InspectPolicies) -> dict[str, Traits]:
         """Return the traits of the policies that a request names, by key."""
-        await self._informer.reach_in_time(request.at_least)
+        await self._informer.reach_hosts(request.at_least)
         stored, known = self._informer.stored, self._traits
         rows = {key: stored[key].row for key in request.keys if key in stored}
         for key, document in request.proposed.items():
             kind, namespace, name = (*key.split("/", 2), "", "")[:3]
             rows[key] = PolicyObject(kind, namespace, name, document)
         found = {key: known[key] for key, row in rows.items() if key in known and known[key].row == row}
-        found |= await asyncio.to_thread(lambda: {key: read_traits(rows[key]) for key in rows if key not in found})
+        read = partial(read_traits, has_host_firewall=self._informer.hosts.is_enabled)
+        found |= await asyncio.to_thread(lambda: {key: read(rows[key]) for key in rows if key not in found})
         self._traits |= found
         if len(self._traits) > 2 * len(stored):
             self._traits = {key: traits for key, traits in self._traits.items() if key in stored}
@@ -297,8 +317,9 @@ def _describe(named: Selector | ServiceReference) -> str:
 def _selectors_of(row: PolicyObject) -> Iterable[tuple[str, str, Selector | ServiceReference]]:
     """Return key, field and selector of each selector of a policy, once."""
     key, found = object_key(row), list[tuple[str, str, Selector | ServiceReference]]()
-    for spec in load_policy(row).policy.specs:
-        found.append((key, "subject", replace(spec.subject, clusters=Clusters.LOCAL)))
+    for spec in load_policy(row).policy.all_specs:
+        if not spec.subject.is_node_selector:
+            found.append((key, "subject", replace(spec.subject, clusters=Clusters.LOCAL)))
         found += [(key, rule.path, peer) for rule in spec.rules for peer in rule.peers or ()]
         found += [(key, rule.path, service) for rule in spec.rules for service in rule.services]
     return dict.fromkeys(found)

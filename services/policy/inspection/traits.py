@@ -26,26 +26,31 @@ class Traits:
     warnings: tuple[str, ...] = ()
     authenticating: tuple[Selector, ...] = ()
     """The subject selectors of the enforced rules that require authentication."""
+    node_selectors: tuple[Selector, ...] = ()
 
 
-def read_traits(row: PolicyObject) -> Traits:
+def read_traits(row: PolicyObject, *, has_host_firewall: bool = False) -> Traits:
     """Read a stored policy."""
     parsed = load_policy(row)
-    policy = parsed.policy
+    policy, unenforced = parsed.policy, parsed.unenforced
+    if not has_host_firewall:
+        paths = (rule.path.partition(".")[0] for spec in policy.host_specs for rule in spec.rules[:1])
+        unenforced = *(f"{each}.nodeSelector" for each in paths), *unenforced
     holding = {
         Condition.UNREADABLE: bool(parsed.problem),
         Condition.SHADOW: policy.shadow and parsed.enforcement is None,
-        Condition.AUDITED: any(spec.audit for spec in policy.specs),
-        Condition.PARTIAL: bool(parsed.unenforced or read_annotation(row.document, LEFT_OUT)),
+        Condition.AUDITED: any(spec.audit for spec in policy.all_specs),
+        Condition.PARTIAL: bool(unenforced or read_annotation(row.document, LEFT_OUT)),
     }
     has_subjects = policy.group is None and parsed.enforcement is None
     return Traits(
         row,
         frozenset(condition for condition, holds in holding.items() if holds),
         tuple(spec.subject for spec in policy.specs) if has_subjects else None,
-        parsed.unenforced,
+        unenforced,
         parsed.enforcement,
         () if parsed.problem else parsed.warnings[:MAX_WARNINGS] + name_warnings(parsed.document),
+        node_selectors=tuple(spec.subject for spec in policy.host_specs),
         authenticating=tuple(
             spec.subject
             for spec in policy.specs

@@ -23,6 +23,7 @@ from cilia.contracts.ids import Identity, NodeName, Revision
 from cilia.contracts.realisation import Acknowledgement, NodeRealised, Realised
 from cilia.contracts.shared_rules import SHARED_RULES
 from cilia.contracts.shared_sets import is_shared_set
+from services.policy.realisation.hosts import HostSequences
 from services.policy.realisation.placement import IdentityPlacement, endpoint_counter
 from services.policy.realisation.sequences import Sequences, Subjects
 from services.policy.realisation.shared_rules import KEPT_CHANGES, AffectedSubjects
@@ -67,6 +68,7 @@ class RealisationLedger:
     def __init__(self, places: IdentityPlacement) -> None:
         self._places = places
         self.set_holders = SharedSetVersions()
+        self.hosts = HostSequences()
         self._by_policies, self._by_identities = AffectedSubjects(), AffectedSubjects()
         self._changes: OrderedDict[Revision, RevisionChange] = OrderedDict()
         self._identities: OrderedDict[Identity, tuple[Revision, RevisionChange]] = OrderedDict()
@@ -210,6 +212,7 @@ class RealisationLedger:
         before = node.advance(own, lambda: self._places.on(ack.node)) if own else {}
         before[SHARED_RULES], node.shared = Revision(node.shared), max(node.shared, now.get(SHARED_RULES, 0))
         self.set_holders.acknowledge(ack.node, now)
+        self.hosts.acknowledge(ack.node, now)
         oldest = min(map(before.get, now, repeat(0)), default=0)
         for revision, subjects in reversed(self._timed_subjects.items()):
             if revision <= oldest:
@@ -266,6 +269,7 @@ class RealisationLedger:
         subjects, holders = frozenset(changed.subjects), self.set_holders
         candidates = holders.candidates if is_shared_set(changed.subjects.highest) else ()
         late = {node for node in candidates if holders.is_behind(node, changed.subjects, revision)}
+        late.update(self.hosts.find_behind(changed.subjects, revision))
         for node in (yield from self._places.nodes_with(subjects)):
             if self._behind(node, subjects, revision):
                 late.add(node)
@@ -277,7 +281,7 @@ class RealisationLedger:
     def knows_identity(self, node: NodeName, identity: Identity) -> bool:
         """Return True if a node's enforced policy includes an identity's last change."""
         revision, changed = self._identities.get(identity, UNCHANGED)
-        if self.set_holders.is_behind(node, changed.subjects, revision):
+        if any(each.is_behind(node, changed.subjects, revision) for each in (self.set_holders, self.hosts)):
             return False
         if SHARED_RULES in changed.subjects and self._lacks_shared(node, revision, self._by_identities):
             return False

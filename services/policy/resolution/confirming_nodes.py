@@ -15,7 +15,7 @@ from msgspec.structs import asdict
 
 from cilia.concurrency.notify import Wakeup
 from cilia.concurrency.time_slice import run_sliced
-from cilia.contracts.ids import NodeName
+from cilia.contracts.ids import Identity, NodeName
 from cilia.contracts.labels import BadLabel, Labels, parse_labels
 from cilia.contracts.messages import Problem, ProblemCode
 from cilia.contracts.realisation import ConfirmingNodes, Realised, WaitKnown
@@ -81,6 +81,9 @@ class ConfirmingNodeFinder:
         nodes, if_lagging = await informer.turns.run(partial(self._find, request, previous))
         nodes.update(node for node in if_lagging - nodes if not ledger.has_realised(node, ledger.newest))
         nodes.update(unproven)
+        if informer.hosts.stored.users:
+            versions = await informer.turns.run(partial(self._find_host_versions, request, previous))
+            nodes |= informer.hosts.stored.nodes_with(versions)
         if ledger.was_changed_by_pods(request.identity):
             nodes.update((await run_sliced(ledger.progress_of_identity(request.identity))).stragglers)
         return ConfirmingNodes(ledger.revision_of(request.identity), not nodes, confirming=tuple(sorted(nodes)))
@@ -128,6 +131,16 @@ class ConfirmingNodeFinder:
         has_overflowed = len(self._replaced) == MAX_REPLACED_SPECS
         if_lagging = set(informer.nodes.nodes) if has_overflowed else self._nodes_of(filter(misjudges, self._replaced))
         return separated | self._nodes_of(filter(misjudges, stored)), if_lagging
+
+    def _find_host_versions(self, request: WaitKnown, previous: Iterable[Labels]) -> set[Identity]:
+        """Return the host versions that would misjudge a pod."""
+        engine, found = self._informer.resolver.current(), set[Identity]()
+        if pod := engine.peer(request.identity):
+            owners = [make_peer(request.identity, labels, home=engine.home) for labels in previous]
+            for spec, versions in engine.hosts.specs_selecting((pod, *owners)):
+                if gives_wrong_verdict(spec, pod, owners):
+                    found |= versions
+        return {each for each in found if not engine.hosts.versions[each].audit}
 
     def _read_replaced(self) -> None:
         rows = self._informer.replaced

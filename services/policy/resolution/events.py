@@ -7,6 +7,7 @@ from typing import Final
 
 import msgspec
 
+from cilia.contracts.host_policy import is_host_version
 from cilia.contracts.identities import FIRST_ALLOCATED, PREFIX_SCOPE
 from cilia.contracts.ids import EndpointId, Identity, NodeName
 from cilia.contracts.keys import Cause, Keys
@@ -18,6 +19,8 @@ from cilia.policy.engine.clusters import remote_labels
 from cilia.policy.engine.events import ServiceChanged
 from cilia.policy.stored.identity_endpoints import EndpointEvent
 from cilia.policy.stored.policies import unreadable_row
+from services.policy.hosts.contents import DocumentEvent, VersionEvent
+from services.policy.hosts.records import Version
 from services.policy.resolution.endpoint_slots import MAX_ID
 from services.policy.resolution.layout import layout_key, requires_reload, shared_epoch
 
@@ -67,7 +70,17 @@ class LayoutEvent:
     shared_epoch: int
 
 
-Event = LayoutEvent | PolicyEvent | AddressEvent | IdentityEvent | EndpointEvent | ServiceChanged | CauseEvent
+Event = (
+    LayoutEvent
+    | PolicyEvent
+    | AddressEvent
+    | IdentityEvent
+    | EndpointEvent
+    | ServiceChanged
+    | CauseEvent
+    | DocumentEvent
+    | VersionEvent
+)
 
 
 def read_event(keys: Keys, key: str, value: bytes | None) -> Event | None:
@@ -91,7 +104,20 @@ def read_event(keys: Keys, key: str, value: bytes | None) -> Event | None:
         return AddressEvent(key.removeprefix(prefix), None if value is None else _ADDRESS_LABELS_DECODER.decode(value))
     if key == keys.policy_cause:
         return None if value is None else CauseEvent(_CAUSE_DECODER.decode(value))
-    return LayoutEvent(requires_reload(value), shared_epoch(value)) if key == layout_key(keys) else None
+    return (
+        LayoutEvent(requires_reload(value), shared_epoch(value))
+        if key == layout_key(keys)
+        else _read_host_record(keys, key, value)
+    )
+
+
+def _read_host_record(keys: Keys, key: str, value: bytes | None) -> DocumentEvent | VersionEvent | None:
+    name = key.rpartition("/")[2]
+    if key.startswith(keys.hosts.documents):
+        return DocumentEvent(name, None if value is None else _POLICY_DECODER.decode(value))
+    if key.startswith(keys.hosts.versions) and name.isdecimal() and is_host_version(int(name)):
+        return VersionEvent(Identity(int(name)), None if value is None else msgspec.json.decode(value, type=Version))
+    return None
 
 
 def unreadable_event(keys: Keys, key: str) -> Event | None:
@@ -102,7 +128,7 @@ def unreadable_event(keys: Keys, key: str) -> Event | None:
     if key.startswith(keys.services):
         name = key.removeprefix(keys.services)
         return ServiceChanged(name, unreadable_part(name))
-    return None
+    return _read_host_record(keys, key, None)
 
 
 def _read_labels(value: bytes) -> Labels:

@@ -22,6 +22,7 @@ import msgspec
 from cilia.concurrency.time_slice import TimeSlice
 from cilia.contracts.explanations import Explained, ExplainFlow
 from cilia.contracts.gateway_secrets import access_keys
+from cilia.contracts.host_policy import is_host_version
 from cilia.contracts.identities import PREFIX_SCOPE
 from cilia.contracts.ids import Identity, NodeName, Revision
 from cilia.contracts.keys import Keys
@@ -39,6 +40,7 @@ from cilia.replica.marks import Step
 from cilia.replica.mirror import Mirror
 from cilia.replica.unreadable import Unreadable
 from cilia.table.publisher import TablePublisher
+from services.policy.hosts.cache import HostCache
 from services.policy.realisation.ledger import RealisationLedger
 from services.policy.resolution.engine_lock import EngineLock
 from services.policy.resolution.events import (
@@ -83,6 +85,7 @@ class PolicyInformer(BaseInformer):
     ledger: RealisationLedger
     policies: TablePublisher[str, PolicyObject]
     resolved: TablePublisher[SubjectKey, PolicyEntry]
+    hosts: HostCache
     stored: dict[str, StoredPolicy] = field(default_factory=dict)
     """The policies received from etcd, by key. The dictionary is updated in place."""
     replaced: deque[PolicyObject] = field(default_factory=lambda: deque(maxlen=MAX_REPLACED))
@@ -107,10 +110,26 @@ class PolicyInformer(BaseInformer):
             layout_key(keys),
             access_keys(keys),
             keys.secrets_version,
+            keys.node_labels,
+            keys.hosts.root,
         )
-        return self.mirror.follow(prefixes)
+        return self.mirror.follow(prefixes, self.hosts.live_rows)
 
     async def _apply(self, step: Reset | Changes) -> None:
+        """Apply a step. Assignments come last, so that their versions are already resolved."""
+        await self._apply_to_engine(step)
+        for node in await self.hosts.apply(step, self._row_of, self.mirror.epoch):
+            self.ledger.hosts.put(node, self.hosts.enforced(node), step.revision)
+
+    def _row_of(self, key: str) -> PolicyObject | None:
+        return self.stored[key].row if key in self.stored else None
+
+    async def reach_hosts(self, revision: int) -> None:
+        """Like :meth:`reach_in_time`, but also wait for ``hosts``, which follows the engine."""
+        await self.reach_in_time(revision)
+        await self.progressed.wait_until(lambda: self.hosts.revision >= revision)
+
+    async def _apply_to_engine(self, step: Reset | Changes) -> None:
         if isinstance(step, Reset):
             await self._reload(step)
             self.gateways.apply(step, self.keys)
@@ -135,7 +154,8 @@ class PolicyInformer(BaseInformer):
 
     def verdict_keys(self) -> tuple[str, ...]:
         """Return the keys that a verdict can name: those of policies and of Docker networks."""
-        return *self.stored, *self.resolver.current().networks.keys
+        deleted = {key for each in self.hosts.stored.versions.values() for key in each.policies} - self.stored.keys()
+        return *self.stored, *deleted, *self.resolver.current().networks.keys
 
     async def explain(self, request: ExplainFlow) -> Explained:
         """Handle ``policy.explain``.
@@ -309,7 +329,8 @@ def _edited_identities(resolved: ResolvedChanges) -> list[Identity] | None:
     """Return the identities that a change affects; None if they exceed the journal's limit."""
     if len(resolved.layered) > MAX_IDENTITIES:
         return None
-    return [*filterfalse(is_shared_set, (resolved.subjects - {SHARED_RULES}) | resolved.layered)]
+    subjects = filterfalse(is_host_version, (resolved.subjects - {SHARED_RULES}) | resolved.layered)
+    return [*filterfalse(is_shared_set, subjects)]
 
 
 def _may_mean_node(request: ExplainFlow) -> bool:

@@ -36,6 +36,7 @@ from cilia.policy.language.enforcement import KEY as ENFORCEMENT_KEY
 from cilia.policy.stored.directory import ClusterDirectory, RemoteRows
 from cilia.policy.stored.identity_endpoints import EndpointEvent, IdentityEndpoints
 from cilia.policy.stored.policies import put_policy, services_of
+from services.policy.hosts.contents import DocumentEvent, VersionContents, VersionEvent
 from services.policy.resolution.dry_run import DesiredPolicies, EntryCounts, Extent
 from services.policy.resolution.events import AddressEvent, CauseEvent, Event, IdentityEvent, PolicyEvent
 from services.policy.resolution.parse_cache import ParseCache
@@ -138,6 +139,7 @@ class EngineResolver:
         old.discard()
         self._trials: list[DryRun] = []
         self._endpoints.clear()
+        self._versions = VersionContents()
         self._addresses: dict[str, AddressLabels] = {}
 
     def set_form(self, *, is_shared: bool) -> None:
@@ -360,6 +362,8 @@ class EngineResolver:
             match event:
                 case EndpointEvent():
                     self._endpoints.put(event)
+                case DocumentEvent() | VersionEvent():
+                    self._versions.put(event)
                 case PolicyEvent(key, row):
                     yield self._put(key, row)
                 case IdentityEvent(identity, None):
@@ -373,6 +377,7 @@ class EngineResolver:
                     if stored is not None:
                         self._addresses[prefix] = stored
         yield from self._endpoints.take()
+        yield from self._versions.take()
 
     def _put(self, key: str, row: PolicyObject | None) -> engine.Event:
         if row is None:

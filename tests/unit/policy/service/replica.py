@@ -17,6 +17,7 @@ from cilia.replica.mirror import Mirror
 from cilia.table.publisher import TablePublisher
 from services.policy.changes.capacity import Admission
 from services.policy.changes.store import Store
+from services.policy.hosts.cache import HostCache
 from services.policy.realisation.ledger import RealisationLedger
 from services.policy.resolution.engine_lock import EngineLock
 from services.policy.resolution.events import IdentityEvent
@@ -94,6 +95,7 @@ async def replica(etcd: FakeEtcd, *, capacity: int = 10_000) -> AsyncIterator[Re
         ledger=RealisationLedger(nodes),
         policies=TablePublisher(bus, POLICIES),
         resolved=TablePublisher(bus, RESOLVED, computed=resolver.rows, turn=turns.lock),
+        hosts=HostCache(KEYS, bus),
         progressed=Broadcast(),
     )
 

@@ -1,0 +1,1 @@
+"""The host policy versions that nodes need, have been assigned, and have reported."""

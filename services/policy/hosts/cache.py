@@ -1,0 +1,167 @@
+"""Follows the nodes, the host policies and the host firewall's records, on every replica."""
+
+import asyncio
+import time
+from collections.abc import Callable, Collection
+from typing import Final
+
+from cilia.bus import Bus
+from cilia.concurrency.notify import Broadcast
+from cilia.concurrency.time_slice import Steps, run_sliced
+from cilia.contracts.host_policy import HOST_ASSIGNMENTS, NO_VERSION, Host, HostAssignment, HostState
+from cilia.contracts.ids import Identity, NodeName
+from cilia.contracts.keys import Keys
+from cilia.contracts.node_labels import NodeLabels, selectable_labels
+from cilia.contracts.tables import Node, PolicyObject
+from cilia.kvstore import Changes, Reset
+from cilia.replica.informer import commit_step
+from cilia.replica.live_rows import LiveRows
+from cilia.table.publisher import TablePublisher
+from services.policy.hosts.catalog import HOST_KINDS, OPEN, Catalog
+from services.policy.hosts.node_index import NodeIndex
+from services.policy.hosts.records import Version
+from services.policy.hosts.stored import StoredHosts, decode_into
+
+NO_LABELS: Final = "the labels of its Kubernetes Node have not been read yet"
+UNASSIGNED: Final = "the policy component has not assigned the new host policy yet"
+NO_REPORT: Final = "its agent has not reported; check that it runs, and has the setting host_firewall"
+EXPIRED: Final = "the probation ended without a report from its agent"
+REPORT_DELAY_NS: Final = 5 * 10**9
+"""Allowance for a late report and for the difference between clocks."""
+_Write = tuple[str, bytes | None, int]
+
+
+class HostCache:
+    """The version that each node needs, and how far it has got.
+
+    Attributes:
+        needed: Each node's version by the current policies, unless it depends on unknown labels.
+        revision: The etcd revision of ``names``, ``catalog``, ``needed`` and ``stored``.
+        changes: Counts the steps that have changed any of them.
+    """
+
+    def __init__(self, keys: Keys, bus: Bus, *, is_enabled: bool = False) -> None:
+        self._keys, self.is_enabled = keys, is_enabled
+        self.table = TablePublisher(bus, HOST_ASSIGNMENTS)
+        self._objects = tuple(f"{keys.policies}{kind}/" for kind in HOST_KINDS)
+        self._prefixes = (*self._objects, keys.nodes, keys.node_labels, keys.hosts.root)
+        self._nodes: dict[NodeName, Node] = {}
+        self._labels: dict[NodeName, NodeLabels] = {}
+        self.names: set[NodeName] = set()
+        self.index, self.catalog, self.stored = NodeIndex(), Catalog(), StoredHosts(keys.hosts)
+        self.needed: dict[NodeName, Version] = {}
+        self.revision = self.epoch = self.changes = 0
+        self.changed = Broadcast()
+        self.live_rows = LiveRows((keys.hosts.root,), lambda: self.stored.values)
+
+    async def apply(
+        self, step: Reset | Changes, policy_of: Callable[[str], PolicyObject | None], epoch: int
+    ) -> Collection[NodeName]:
+        """Apply a step of etcd's watch. Return the nodes whose records it has changed."""
+        writes, is_reset = self._writes_in(step), isinstance(step, Reset)
+        index, catalog = (NodeIndex(), Catalog()) if is_reset else (self.index, self.catalog)
+        if is_reset:
+            self._nodes, self._labels = {}, {}
+        names, stale = await run_sliced(self._read_nodes(writes, index, set() if is_reset else self.names))
+        keys = (self._keys.object_key(key) for key, _, _ in writes if key.startswith(self._objects))
+        if self.is_enabled and catalog.is_affected_by(objects := {key: policy_of(key) for key in keys}):
+            catalog, stale = await asyncio.to_thread(catalog.changed, objects), stale | names
+        needed = await run_sliced(catalog.versions_of(index, stale & names)) if stale else {}
+        # Nothing below awaits, so other tasks see the state of exactly one revision.
+        touched = set(self.stored.reports if is_reset else ())
+        if is_reset:
+            self.stored, self.needed = StoredHosts(self._keys.hosts), {}
+        for node in stale - needed.keys():
+            self.needed.pop(node, None)
+        self.needed |= needed
+        self.names, self.index, self.catalog, self.revision, self.epoch = names, index, catalog, step.revision, epoch
+        records = [each for each in writes if each[0].startswith(self._keys.hosts.root)]
+        touched.update(filter(None, (self.stored.put(*each) for each in records)))
+        commit_step(self.table, {node: self.stored.row(node, epoch) for node in touched}, step, epoch)
+        if stale or records or is_reset:
+            self.changes += 1
+            self.changed.notify()
+        return touched
+
+    def _writes_in(self, step: Reset | Changes) -> list[_Write]:
+        if isinstance(step, Reset):
+            return [(each.key, each.value, each.mod_revision) for at in self._prefixes for each in step.below(at)]
+        events = (each for each in step.events if each.key.startswith(self._prefixes))
+        return [(each.key, None if each.removed else each.record.value, each.revision) for each in events]
+
+    def _read_nodes(
+        self, writes: list[_Write], index: NodeIndex, names: set[NodeName]
+    ) -> Steps[tuple[set[NodeName], set[NodeName]]]:
+        """Update the index. Return all nodes, and those that are new, relabelled or removed."""
+        relabelled, exists = set[NodeName](), dict[NodeName, bool]()
+        for key, value, _ in writes:
+            node = NodeName(key.rpartition("/")[2])
+            if key.startswith(self._keys.nodes):
+                exists[node] = value is not None
+                decode_into(self._nodes, node, value, Node)
+            elif key.startswith(self._keys.node_labels):
+                decode_into(self._labels, node, value, NodeLabels)
+            else:
+                continue
+            labels = selectable_labels(self._nodes[node], self._labels.get(node)) if node in self._nodes else None
+            if labels != index.labels.get(node):
+                index.put(node, labels)
+                relabelled.add(node)
+            yield
+        toggled = {node for node, is_there in exists.items() if is_there != (node in names)}
+        return names ^ toggled if toggled else names, relabelled | toggled
+
+    def find_damaged(self, node: NodeName) -> str:
+        """Return a damaged policy in a node's version. The node then keeps that version."""
+        assigned = self.stored.assigned.get(node) if self.catalog.damaged else None
+        version = (self.stored.content(assigned.row.wanted) if assigned else None) or OPEN
+        return min(self.catalog.damaged.intersection(version.policies), default="")
+
+    def is_assigned(self, node: NodeName) -> bool:
+        """Return True unless the leader still has to assign the version that a node needs."""
+        needed, assigned = self.needed.get(node), self.stored.assigned.get(node)
+        if needed is None or assigned is None:
+            return needed is None or (needed == OPEN and node not in self.stored.reports)
+        is_current = assigned.epoch == self.epoch and self.stored.content(assigned.row.wanted) == needed
+        return is_current or bool(self.find_damaged(node))
+
+    def enforced(self, node: NodeName) -> Identity:
+        """Return the version that decides a node's traffic, according to its latest report."""
+        report = self.stored.reports.get(node)
+        return Host(node, report.state, None, report.wanted, report.confirmed).enforced if report else NO_VERSION
+
+    def describe(self, node: NodeName) -> Host:
+        """Return the state of a node's host firewall."""
+        assigned, report = self.stored.assigned.get(node), self.stored.reports.get(node)
+        row, (state, reason) = assigned.row if assigned else HostAssignment(NO_VERSION, 0, 0), self._state_of(node)
+        is_undecided = state in (HostState.PENDING, HostState.PROBATION)
+        return Host(
+            node,
+            state,
+            self.index.labels.get(node),
+            row.wanted,
+            report.confirmed if report else NO_VERSION,
+            reason,
+            report.deadline_ns if report and state is HostState.PROBATION else 0,
+            is_undecided and row.needs_author and not row.author_confirmed,
+            (self.stored.content(row.wanted) or OPEN).policies,
+        )
+
+    def _state_of(self, node: NodeName) -> tuple[HostState, str]:
+        if node not in self.needed:
+            return (HostState.PENDING, NO_LABELS) if node in self.names else (HostState.OPEN, "")
+        if damaged := self.find_damaged(node):
+            return HostState.PENDING, f"the stored policy {damaged} is damaged; apply it again or delete it"
+        return self._reported_state_of(node) if self.is_assigned(node) else (HostState.PENDING, UNASSIGNED)
+
+    def _reported_state_of(self, node: NodeName) -> tuple[HostState, str]:
+        assigned, report = self.stored.assigned.get(node), self.stored.reports.get(node)
+        if assigned is None or not (assigned.row.wanted or (report and self.is_enabled)):
+            return HostState.OPEN, ""
+        if report is None or not (assigned.is_answered_by(report) or report.state is HostState.SUSPENDED):
+            return HostState.PENDING, NO_REPORT
+        if not assigned.row.wanted and not self.enforced(node):
+            return HostState.OPEN, ""
+        if report.state is HostState.PROBATION and 0 < report.deadline_ns < time.time_ns() - REPORT_DELAY_NS:
+            return HostState.ROLLED_BACK, EXPIRED
+        return report.state, report.reason

@@ -1,0 +1,146 @@
+"""Handles the agents' reports, and the users' requests about host firewalls."""
+
+import logging
+import time
+from collections.abc import Collection, Iterable
+from dataclasses import dataclass
+from typing import Final, TypeVar
+
+from msgspec import json, structs
+
+from cilia.concurrency.notify import finishes_within
+from cilia.contracts import host_policy
+from cilia.contracts.host_policy import (
+    ConfirmHosts,
+    GetHostVersion,
+    HostReport,
+    HostsConfirmed,
+    HostsListed,
+    HostState,
+    HostVersionContent,
+    ListHosts,
+    VersionPart,
+    is_host_version,
+)
+from cilia.contracts.ids import NodeName, Revision
+from cilia.contracts.messages import Empty, Problem, ProblemCode
+from cilia.errors import Refused, Unavailable
+from cilia.replica.history import check_text
+from cilia.rpc.calls import Calls
+from services.policy.changes.errors import ATTEMPTS
+from services.policy.hosts.cache import UNASSIGNED
+from services.policy.hosts.plan import Writes, next_attempt
+from services.policy.hosts.records import Assigned
+from services.policy.resolution.informer import PolicyInformer
+from services.policy.rollout.writes import catch_up, write_records
+
+log = logging.getLogger(__name__)
+
+T = TypeVar("T")
+MAX_REASON_CHARACTERS: Final = 1000
+PAGE_BYTES: Final = 256 << 10
+ASSIGN_SECONDS: Final = 3.0
+
+
+@dataclass(frozen=True, slots=True)
+class HostRequests:
+    """The handlers, which every replica serves."""
+
+    informer: PolicyInformer
+
+    @property
+    def calls(self) -> Calls:
+        """The calls, for :func:`cilia.rpc.calls.serve`."""
+        return {
+            **host_policy.POLICY_HOST_REPORT.handled_by(self.report),
+            **host_policy.POLICY_CONFIRM.handled_by(self.confirm),
+            **host_policy.POLICY_HOSTS.handled_by(self.list_hosts),
+            **host_policy.POLICY_HOST_VERSION.handled_by(self.get_version),
+        }
+
+    async def report(self, report: HostReport) -> Empty:
+        """Store a node's report. The etcd client batches concurrent writes."""
+        self._require_nodes((report.node,), "node")
+        for field, number in (("confirmed", report.confirmed), ("wanted", report.wanted)):
+            if number and not is_host_version(number):
+                raise Refused(Problem(ProblemCode.INVALID, f"{number} is not a host version", field, str(number)))
+        if len(report.reason) > MAX_REASON_CHARACTERS:
+            text = f"the reason has {len(report.reason):,} characters; at most {MAX_REASON_CHARACTERS:,} are allowed"
+            raise Refused(Problem(ProblemCode.INVALID, text, "reason", report.reason[:80]))
+        await self.informer.etcd.put(self.informer.keys.hosts.reports + report.node, json.encode(report))
+        return Empty()
+
+    async def confirm(self, request: ConfirmHosts) -> HostsConfirmed:
+        """Confirm the current attempts of nodes, and give those that rolled back a new attempt."""
+        check_text("author", request.author)
+        hosts = self.informer.hosts
+        await catch_up(self.informer)
+        nodes = self._require_nodes(request.nodes, "nodes")
+        if not await finishes_within(
+            ASSIGN_SECONDS, hosts.changed.wait_until(lambda: all(map(hosts.is_assigned, nodes)))
+        ):
+            raise Unavailable("policy", UNASSIGNED)
+        decided = {node: found for node in nodes if (found := self._decide(node))}
+        for _ in range(ATTEMPTS):  # the user has not seen an assignment that changes in the meantime
+            writes: Writes = {
+                hosts.stored.keys.assignments + node: json.encode(new)
+                for node, (old, new) in decided.items()
+                if hosts.stored.assigned.get(node) == old != new
+            }
+            if not writes or await write_records(self.informer, writes):
+                break
+        else:
+            raise Refused(Problem(ProblemCode.BUSY, "the nodes' host policies keep changing; try again"))
+        done = {node: new.row for node, (_, new) in decided.items() if hosts.stored.assigned.get(node) == new}
+        confirmed = tuple(node for node, row in done.items() if row.author_confirmed)
+        retried = tuple(node for node, row in done.items() if not row.author_confirmed)
+        log.info(
+            "%s confirmed the host policy of %d nodes, and retried %d", request.signer, len(confirmed), len(retried)
+        )
+        return HostsConfirmed(Revision(hosts.revision), confirmed, retried)
+
+    def _decide(self, node: NodeName) -> tuple[Assigned, Assigned] | None:
+        """Return a node's assignment before and after a confirmation; None if it needs none."""
+        old, state = self.informer.hosts.stored.assigned.get(node), self.informer.hosts.describe(node).state
+        if not (old and old.row.wanted) or state in (HostState.CONFIRMED, HostState.SUSPENDED):
+            return None
+        if state is not HostState.ROLLED_BACK:
+            return old, structs.replace(old, row=structs.replace(old.row, author_confirmed=True))
+        row = structs.replace(old.row, attempt=next_attempt(old, time.time_ns() // 10**6), author_confirmed=False)
+        return old, Assigned(row, old.epoch)
+
+    async def list_hosts(self, request: ListHosts) -> HostsListed:
+        """Return one page of nodes."""
+        await self.informer.reach_hosts(request.at_least)
+        nodes = [each for each in self._require_nodes(request.nodes, "nodes") if each > request.after]
+        page = _first_page(map(self.informer.hosts.describe, nodes))
+        return HostsListed(self.informer.hosts.is_enabled, page, page[-1].node if len(page) < len(nodes) else "")
+
+    async def get_version(self, request: GetHostVersion) -> HostVersionContent:
+        """Return one page of a version's parts."""
+        stored = self.informer.hosts.stored
+        version = stored.content(request.version)
+        if version is None or not all(each.digest in stored.documents for each in version.parts):
+            text = f"there is no host version {request.version}"
+            raise Refused(Problem(ProblemCode.NOT_FOUND, text, "version", str(request.version)))
+        left = version.parts[request.offset :]
+        page = _first_page(VersionPart(stored.documents[each.digest], each.specs) for each in left)
+        return HostVersionContent(page, version.audit, request.offset + len(page) if len(page) < len(left) else 0)
+
+    def _require_nodes(self, nodes: Collection[NodeName], field: str) -> list[NodeName]:
+        """Return the given nodes, or else all, sorted. Raise Refused if one is unknown."""
+        names = self.informer.hosts.names
+        for node in nodes:
+            if node not in names:
+                raise Refused(Problem(ProblemCode.NOT_FOUND, f"there is no node {node!r}", field, node))
+        return sorted(set(nodes) or names)
+
+
+def _first_page(items: Iterable[T]) -> tuple[T, ...]:
+    page, size = list[T](), 0
+    for item in items:
+        size += len(json.encode(item))
+        if page and size > PAGE_BYTES:
+            break
+        page.append(item)
+    return tuple(page)
