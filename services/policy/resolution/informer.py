@@ -54,6 +54,7 @@ from services.policy.resolution.events import (
     read_event,
     unreadable_event,
 )
+from services.policy.resolution.firewalls import KnownHosts
 from services.policy.resolution.gateway_access import GatewayAccess
 from services.policy.resolution.identity_nodes import IdentityNodes
 from services.policy.resolution.journal import Journal
@@ -167,12 +168,17 @@ class PolicyInformer(BaseInformer):
         reader = RemoteReader(self.etcd, self.keys, self.unreadable)
         nodes = await reader.read(self.keys.nodes, Node) if _may_mean_node(request) else ()
         remote = await reader.rows_for({request.source.name, request.destination.name})
+        hosts: KnownHosts | None = {} if self.hosts.is_enabled else None
 
         def explain() -> Explained:
-            explained = self.resolver.explain(request, nodes, remote)
+            explained = self.resolver.explain(request, nodes, remote, hosts=hosts)
             return msgspec.structs.replace(explained, revision=Revision(self.resolved.changelog.sequence))
 
-        return with_omissions(await self.turns.run(explain), self.stored)
+        found = await self.turns.run(explain)
+        if hosts:
+            hosts.update({node: self.hosts.describe(node) for node in hosts if node in self.hosts.names})
+            found = await self.turns.run(explain)
+        return with_omissions(found, self.stored)
 
     async def edits(self, request: ListEdits) -> EditsListed:
         """Respond to ``policy.edits``."""

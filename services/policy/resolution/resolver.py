@@ -31,7 +31,7 @@ from cilia.policy.engine.reserved import labels_of_prefix
 from cilia.policy.engine.rules import parse_prefix
 from cilia.policy.engine.service_peers import prefixes_behind
 from cilia.policy.errors import PolicyError
-from cilia.policy.explain.explanation import explain_flow
+from cilia.policy.explain.hosts import explain_with_hosts
 from cilia.policy.language.enforcement import KEY as ENFORCEMENT_KEY
 from cilia.policy.stored.directory import ClusterDirectory, RemoteRows
 from cilia.policy.stored.identity_endpoints import EndpointEvent, IdentityEndpoints
@@ -39,6 +39,7 @@ from cilia.policy.stored.policies import put_policy, services_of
 from services.policy.hosts.contents import DocumentEvent, VersionContents, VersionEvent
 from services.policy.resolution.dry_run import DesiredPolicies, EntryCounts, Extent
 from services.policy.resolution.events import AddressEvent, CauseEvent, Event, IdentityEvent, PolicyEvent
+from services.policy.resolution.firewalls import KnownHosts, find_firewalls
 from services.policy.resolution.parse_cache import ParseCache
 from services.policy.resolution.subject_changes import NO_CHANGES, Differences, ResolvedChanges, resolved_changes
 
@@ -331,7 +332,14 @@ class EngineResolver:
             self._engine.apply(self._trials.pop().undo)
             self.counters.trials_dropped += 1
 
-    def explain(self, request: ExplainFlow, nodes: Sequence[Node] = (), remote: RemoteRows | None = None) -> Explained:
+    def explain(
+        self,
+        request: ExplainFlow,
+        nodes: Sequence[Node] = (),
+        remote: RemoteRows | None = None,
+        *,
+        hosts: KnownHosts | None = None,
+    ) -> Explained:
         """Explain why a flow is allowed or denied.
 
         Args:
@@ -353,7 +361,9 @@ class EngineResolver:
             self._endpoints.search,
         )
         try:
-            return explain_flow(engine, request, directory)
+            return explain_with_hosts(
+                engine, request, directory, find_firewalls(engine, request, directory.nodes, hosts)
+            )
         except PolicyError as error:
             raise Refused(Problem(ProblemCode.NOT_FOUND, str(error))) from error
 
