@@ -15,8 +15,7 @@ from cilia.contracts.tables import DNS_PROTOCOLS
 from cilia.dns.resolv_conf import DNS_PORT
 from cilia.policy.engine.authentication import can_authenticate
 from cilia.policy.engine.engine import INIT, Engine
-from cilia.policy.engine.groups import lookup_in
-from cilia.policy.engine.mapstate import Match, broader_matches, expand_rule
+from cilia.policy.engine.mapstate import Match, broader_matches, expand_rule, lookup_in
 from cilia.policy.engine.networks import network_spec_of
 from cilia.policy.engine.options import Mode
 from cilia.policy.engine.peer_classes import HOST
@@ -191,6 +190,13 @@ class Evaluator:
         if self._mode is Mode.NEVER:
             return SideVerdict(True, VerdictReason.MODE)
         tiers = self._walk_tiers(subject, peer, packet, egress=egress)
+        if (step := tiers.baseline.deciding) and step.names and not tiers.admin.deciding:
+            # The data plane audits no flow that a name accepts.
+            applying = self.rules_for(subject).enforced or self.rules_for(subject)
+            verdict = self._evaluate_rules(applying, subject, peer, packet, egress=egress, tiers=tiers)
+            is_only_proxied = verdict.proxied and not verdict.lifted_by
+            if verdict.allowed and (verdict.reaches_baseline or (is_only_proxied and not applying.isolated_by[egress])):
+                return _with_path(verdict, tiers._replace(admin=tiers.admin._replace(audited=None)))
         verdict = self._evaluate_audited(tiers, subject, peer, packet, egress=egress)
         return verdict if tiers is NO_TIERS or verdict.because is VerdictReason.HOST else _with_path(verdict, tiers)
 

@@ -26,8 +26,7 @@ from cilia.contracts.http_requests import HttpRequest
 from cilia.contracts.networks import is_network_key
 from cilia.contracts.protocols import protocol_name
 from cilia.policy.engine.engine import Engine
-from cilia.policy.engine.groups import lookup_in
-from cilia.policy.engine.mapstate import NameLookup
+from cilia.policy.engine.mapstate import NameLookup, lookup_in
 from cilia.policy.engine.rules import Authentication, Rule, Tier
 from cilia.policy.engine.selectors import selects
 from cilia.policy.engine.service_peers import peers_of

@@ -15,7 +15,18 @@ from cilia.contracts.names import display_key
 from cilia.contracts.protocols import IpProtocol
 from cilia.policy.engine.engine import Engine
 from cilia.policy.engine.reserved import labels_of_prefix
-from cilia.policy.engine.rules import Action, Operator, Policy, PortRange, Rule, Selector, Spec, Tier
+from cilia.policy.engine.rules import (
+    NAMESPACED,
+    Action,
+    Clusters,
+    Operator,
+    Policy,
+    PortRange,
+    Rule,
+    Selector,
+    Spec,
+    Tier,
+)
 from cilia.policy.engine.selectors import Peer, make_peer, selects
 from cilia.policy.engine.tiers import Step, matches_flow
 from cilia.policy.explain.flow_ends import NOT_ALLOCATED, end_of_name
@@ -27,6 +38,7 @@ _MAX_PEERS: Final = 8
 _MAX_CHECKS: Final = 10_000
 """Maximum number of comparisons between a flow and a rule, for one policy."""
 _MAX_WARNINGS: Final = 5
+_REMOTE_PODS: Final = Selector((NAMESPACED,), clusters=Clusters.ALL, is_remote_only=True)
 _Example = tuple[Peer, str]
 """A peer, and the DNS name by which it was looked up, if any."""
 
@@ -68,6 +80,8 @@ class TierWarnings:
 def _inexact_networks(engine: Engine, spec: Spec) -> Iterator[str]:
     for rule in spec.rules:
         blocks = [each.block for each in rule.peers or () if each.block]
+        if rule.deny and any(each.cidr.prefixlen for each in blocks) and _sample(engine, _REMOTE_PODS):
+            yield f"{rule.path}: networks other than 0.0.0.0/0 do not match the pods of other clusters"
         for block in blocks:
             if not block.cidr.prefixlen:
                 if engine.options.dual_stack:

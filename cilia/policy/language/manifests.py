@@ -141,6 +141,6 @@ class PolicyManifests(Manifests[ParsedPolicy]):
     def is_foreign(self, kind: str) -> bool:
         """Return True if a kind resembles no policy kind. Skipping a typo would leave pods open."""
         word = kind[:MAX_TEXT_LENGTH].lower()
-        # Kyverno's ClusterPolicy and OpenShift's ClusterNetwork are no typos.
+        # Many foreign kinds begin with Cluster, such as OpenShift's ClusterNetwork.
         is_similar = any(get_close_matches(word, [each.lower()], 1, 0.9 if each == KCNP else 0.65) for each in KINDS)
         return not is_similar and not kind.lower().endswith("networkpolicy")

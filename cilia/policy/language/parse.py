@@ -6,7 +6,7 @@ from contextlib import suppress
 from dataclasses import dataclass, field, replace
 from typing import Final
 
-from cilia.contracts.kinds import kinds_of
+from cilia.contracts.kinds import REPLACED_KINDS, kinds_of
 from cilia.contracts.tables import PolicyObject, policy_object_key
 from cilia.policy.engine.rules import Policy, PrefixGroup
 from cilia.policy.errors import BadPolicy
@@ -187,6 +187,8 @@ def parse_object(at: Field, default_namespace: str) -> ParsedPolicy:
 
 def read_header(body: Mapping, default_namespace: str) -> tuple[str, str, str]:
     """Check all fields of an object outside of its specs. Return its kind, namespace and name."""
+    if advice := REPLACED_KINDS.get(body.require("kind").text()):
+        body.require("kind").refuse(f"is not supported; {advice}")
     kind = body.require("kind").one_of(tuple(KINDS))
     body.require("apiVersion").one_of(KINDS[kind].versions)
     body.only("apiVersion", "kind", "metadata", "spec", "status", *(FORMATS[kind].fields.keys() - {"spec"}))

@@ -28,12 +28,13 @@ from cilia.policy.engine.rules import (
     split_named_ports,
 )
 from cilia.policy.errors import BadPolicy
-from cilia.policy.language import cilium, kubernetes
+from cilia.policy.language import cilium, cluster_policy, kubernetes
 from cilia.policy.language.addresses import read_prefix
 from cilia.policy.language.documents import Document, Field, Mapping, Value
 from cilia.policy.language.enforcement import ENFORCEMENT, Enforcement, is_audited
 from cilia.policy.language.parse import CCNP, CIDR_GROUP, CNP, NP, ParsedPolicy, decode_object, is_shadow, read_header
 from cilia.policy.language.selectors import KeyReader, cilium_key, kubernetes_key, read_subject
+from cilia.policy.reduction.cluster_policy import outline_tiered
 
 T = TypeVar("T")
 
@@ -117,12 +118,21 @@ def _recover_specs(row: PolicyObject, body: Mapping) -> Iterator[Spec]:
     if (specs := body.get("specs")) is not None:
         found += _list_elements(specs)
     for at in found or [_make_field("spec", None)]:
-        if not isinstance(at.value, dict) or row.kind not in (CNP, CCNP, NP):
+        if row.kind == cluster_policy.KCNP:
+            yield _recover_tiered_spec(at.value, may_allow=may_allow)
+        elif not isinstance(at.value, dict) or row.kind not in (CNP, CCNP, NP):
             yield _deny_everything(row, at.path)
         elif row.kind == NP:
             yield _recover_kubernetes_spec(at.mapping(), row.namespace, may_allow=may_allow)
         else:
             yield from _recover_cilium_spec(at.mapping(), row.namespace, may_allow=may_allow)
+
+
+def _recover_tiered_spec(value: Value, *, may_allow: bool) -> Spec:
+    body = lenient_mapping(value) or {"ingress": [None], "egress": [None]}
+    outline = outline_tiered(body, {}, may_allow=may_allow)
+    written = outline.write(forms[0] for _, forms in outline.rules)
+    return cluster_policy.read_spec(_make_field("spec", written), is_reduced=True)
 
 
 def _list_elements(at: Field) -> list[Field]:

@@ -71,7 +71,7 @@ def test_wildcard_domain_matches_one_or_more_labels():
 
 
 def test_pass_rule_counts_as_covered_by_a_test_case():
-    case = {"from": ["shop/web"], "to": ["shop/db"], "ports": ["80/TCP"], "expect": "allowed"}
+    case = {"sources": ["shop/web"], "destinations": ["shop/db"], "ports": ["80/TCP"], "expect": "allowed"}
     assert [each.rule for each in run_cases(build(PASS_WEB, cases=[case])).missed] == ["spec.ingress[1]"]
 
 

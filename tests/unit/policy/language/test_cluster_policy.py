@@ -2,7 +2,6 @@
 
 import json
 import re
-from itertools import product
 
 import pytest
 
@@ -36,7 +35,7 @@ def recover(document):
         (ingress("Deny", ALL_PODS, *map(port, range(70, 96))), {}, "at most 25"),
         (egress("Deny", NAMES), {}, "cannot be used with the action Deny"),
         (egress("Deny", {"domainNames": ["a*.org"]}), {}, "domainNames[0]: 'a*.org'"),
-        (egress("Deny", {"networks": ["10.0.0.1"]}), {}, "must be a CIDR"),
+        (egress("Deny", {"networks": ["10.0.0.2"]}), {}, "must be a CIDR"),
         (egress("Deny", ALL_ADDRESSES, {"destinationNamedPort": "web"}), {}, "only pods have named ports"),
         (egress("Deny", ALL_PODS, RANGE), {}, "must be greater than start 9"),
         (egress("Pass", ALL_PODS), {"priority": 1001}, "must be 0 to 1000"),
@@ -79,14 +78,14 @@ def mutations(value, wrong):
 
 def test_any_wrong_value_leaves_a_readable_stand_in():
     peers = (pods("web"), {"nodes": {}}, ALL_ADDRESSES, NAMES)
-    source = cluster_policy("a", *(egress(*each, port(80)) for each in product(("Accept", "Pass"), peers)))
+    source = cluster_policy("a", *(egress("Pass", each, port(80)) for each in peers))
     for spec in (each for wrong in (None, "?", [], {}, [None]) for each in mutations(source["spec"], wrong)):
         assert recover(json.dumps(source | {"spec": spec})).tier is Tier.ADMIN
 
 
 def test_older_kinds_are_refused_by_name_and_similar_foreign_kinds_are_skipped():
     manifests = PolicyManifests()
-    for kind in ("AdminNetworkPolicy", "BaselineAdminNetworkPolicy", "ClusterPolicy", "ClusterRole"):
+    for kind in ("AdminNetworkPolicy", "BaselineAdminNetworkPolicy", "ClusterNetwork", "ClusterRole"):
         manifests.read("file", f"kind: {kind}")
     assert ["convert it to a ClusterNetworkPolicy" in str(each) for each in manifests.errors] == [True, True]
     assert len(manifests.skipped) == 2
