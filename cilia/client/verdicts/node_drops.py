@@ -57,6 +57,8 @@ class NodeDrops:
         if self._unusable_secrets is None and (explained.egress.secrets or explained.ingress.secrets):
             self._unusable_secrets = await find_unusable_secrets(self.session)
         egress = self._apply_drops(explained.egress, sources, destinations)
+        if not (explained.query or explained.request):  # DNS and HTTP rules have their own responses
+            egress = _with_deny_response(egress, self._reported(sources))
         ingress = self._apply_drops(explained.ingress, destinations, sources)
         is_allowed = explained.allowed and not (egress.blocked_by or ingress.blocked_by)
         return replace(explained, allowed=is_allowed, egress=egress, ingress=ingress)
@@ -118,6 +120,15 @@ class NodeDrops:
         if cause:
             side = replace(side, allowed=False, audited=False, blocked_by=cause)
         return replace(side, notes=(*side.notes, *(text for _, text in found)))
+
+
+def _with_deny_response(egress: Side, pods: Sequence[LocalEndpoint]) -> Side:
+    """Return a side with a note if its rules deny the connection, and its nodes tell the client."""
+    is_by_rules = egress.because is not VerdictReason.PROHIBITED and not (egress.blocked_by or egress.authentication)
+    if egress.allowed or egress.audited or not is_by_rules or {pod.gets_deny_response for pod in pods} != {True}:
+        return egress
+    note = "the client fails at once, with a TCP reset or an ICMP error, because policy_deny_response is icmp"
+    return replace(egress, notes=(*egress.notes, note))
 
 
 def _with_causes(by_rules: Side, side: Side, request: ExplainFlow) -> Side:

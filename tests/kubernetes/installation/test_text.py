@@ -117,6 +117,12 @@ def test_helm_upgrade_preserves_existing_values_and_values_converted_from_cilium
     assert (identity.config.cluster, identity.config.labels) == ("1e3", (RULE,))
 
 
+def test_policy_deny_response_helm_value_reaches_agent(apiserver: ApiServer) -> None:
+    for given in ("none", "icmp"):
+        config = load(Config, (), variables_of(render(apiserver, values(policyDenyResponse=given)), "agent/agent"))
+        assert config.policy_deny_response == given
+
+
 def test_policy_overflow_lockdown_helm_value_reaches_agent(apiserver: ApiServer) -> None:
     for given in ({}, {"endpointLockdownOnMapOverflow": True}):
         config = load(Config, (), variables_of(render(apiserver, values(**given)), "agent/agent"))

@@ -222,6 +222,11 @@ def test_helm_migration_converts_lockdown_on_policy_map_overflow_option(text: st
     assert converted(text).values["endpointLockdownOnMapOverflow"] is True
 
 
+@pytest.mark.parametrize("text", ["policyDenyResponse: icmp", "extraConfig: {policy-deny-response: icmp}"])
+def test_helm_migration_converts_policy_deny_response(text: str) -> None:
+    assert converted(text).values["policyDenyResponse"] == "icmp"
+
+
 def test_helm_migration_keeps_http_path_normalisation_disabled() -> None:
     assert converted("extraConfig: {http-normalize-path: 'false'}").values["envoy"] == {"httpNormalizePath": False}
 

@@ -44,6 +44,16 @@ def test_policy_explain_reports_denial_when_node_drops_flow_that_rules_allow(clu
         assert note in " ".join(run.json[side]["notes"])
 
 
+@pytest.mark.parametrize(("is_on", "audited"), [(True, False), (True, True), (False, False)])
+def test_policy_explain_says_when_a_denied_client_fails_at_once(cluster, is_on, audited):
+    prepare(cluster, "shop/web", "world", gets_deny_response=is_on)
+    allowed = cluster.answers["request.policy.explain"]
+    egress = replace(allowed.egress, allowed=False, audited=audited, because=VerdictReason.DEFAULT_DENY)
+    cluster.answers["request.policy.explain"] = replace(allowed, allowed=False, egress=egress)
+    run = cluster.run("policy", "explain", "shop/web", "world", "80")
+    assert ("policy_deny_response" in run.out) == (is_on and not audited)
+
+
 def test_policy_explain_shows_when_node_drops_traffic_to_service_backend(cluster):
     prepare(cluster, "shop/db", "shop/web", held_for=("node2",))
     ports = (ServicePort("http", 6, 80),)
