@@ -26,6 +26,7 @@
 #include "lib/pipeline/forward.h"
 #include "lib/pipeline/fragments.h"
 #include "lib/pipeline/host.h"
+#include "lib/pipeline/host_firewall.h"
 #include "lib/pipeline/host_nat.h"
 #include "lib/pipeline/host_port.h"
 #include "lib/pipeline/nat.h"
@@ -81,12 +82,14 @@ int adopts_dns_name(struct __sk_buff *ctx)
 SEC("tc")
 int from_pod(struct __sk_buff *ctx)
 {
-	int action = fast_from_pod(ctx);
+	int action = is_injected_for_host(ctx) ? FAST_MISS : fast_from_pod(ctx);
 	struct pipeline *state;
 	enum stage next;
 
 	if (likely(action != FAST_MISS))
-		return action;
+		return end_ingress(ctx, action);
+	if (is_injected_for_host(ctx))
+		return TC_ACT_UNSPEC;
 	state = begin_pipeline(HOOK_FROM_POD);
 	if (!state)
 		return TC_ACT_SHOT;
@@ -113,7 +116,7 @@ int from_pod(struct __sk_buff *ctx)
 	if (deny_response_rate)
 		run_stage(ctx, state, &next, STAGE_DENY, stage_deny);
 	run_stage(ctx, state, &next, STAGE_SERVICE_ENTRY, stage_service_entry);
-	return end_pipeline(ctx, state, next);
+	return end_ingress(ctx, end_pipeline(ctx, state, next));
 }
 
 /* Packets that the host's stack sends to a pod: TC egress of the host end of its veth pair. */
@@ -161,7 +164,9 @@ int from_overlay(struct __sk_buff *ctx)
 	enum stage next;
 
 	if (likely(action != FAST_MISS))
-		return action;
+		return end_ingress(ctx, action);
+	if (is_injected_for_host(ctx))
+		return TC_ACT_UNSPEC;
 	state = begin_pipeline(HOOK_FROM_OVERLAY);
 	if (!state)
 		return TC_ACT_SHOT;
@@ -187,7 +192,7 @@ int from_overlay(struct __sk_buff *ctx)
 	run_stage(ctx, state, &next, STAGE_DNS, stage_dns);
 	run_stage(ctx, state, &next, STAGE_FORWARD, stage_forward);
 	run_stage(ctx, state, &next, STAGE_RESET, stage_reset);
-	return end_pipeline(ctx, state, next);
+	return end_ingress(ctx, end_pipeline(ctx, state, next));
 }
 
 /* Packets that leave through the tunnel: TC egress of the VXLAN device. Packets of pods already
@@ -237,6 +242,8 @@ int from_uplink(struct __sk_buff *ctx)
 	} else if (likely(is_left_to_tunnel(ctx, ETH_HLEN, false))) {
 		return TC_ACT_UNSPEC;
 	}
+	if (is_injected_for_host(ctx))
+		return TC_ACT_UNSPEC;
 	state = begin_pipeline(HOOK_FROM_UPLINK);
 	if (!state)
 		return TC_ACT_SHOT;
@@ -264,7 +271,7 @@ int from_uplink(struct __sk_buff *ctx)
 	run_stage(ctx, state, &next, STAGE_RESET, stage_reset);
 	if (unlikely(is_saved))
 		check_fragment_path(ctx, state);
-	return end_pipeline(ctx, state, next);
+	return end_ingress(ctx, end_pipeline(ctx, state, next));
 }
 
 /* Run the stages of to_uplink on an Ethernet frame; returns a TC action. */

@@ -31,6 +31,7 @@ LAYERS: Final = (
     "lib/nodeport",
     "lib/dns",
     "lib/policy",
+    "lib/host",
     "lib/fast",
     "lib/pipeline",
 )

@@ -6,6 +6,7 @@ does the same for wheels, so nodes need neither a compiler nor headers.
 
 import argparse
 import os
+import re
 import shutil
 import subprocess
 import sys
@@ -68,13 +69,22 @@ def compile_bpf(source: Path, target: Path, root: Path = ROOT, *, machine: str =
     fresh.replace(target)  # a reader sees the old object or the new one
 
 
+def bpf_sources(source: Path, root: Path = ROOT) -> list[Path]:
+    """Return ``source`` and the headers of bpf/ that it includes, directly or indirectly."""
+    found, seen = [source], set[str]()
+    for file in found:
+        names = set(re.findall(r'^#include "([^"]+)"', file.read_text(), flags=re.MULTILINE)) - seen
+        seen |= names
+        found.extend(root / "bpf" / name for name in names)
+    return found
+
+
 def build_objects(root: Path = ROOT, *, force: bool = False, machine: str = MACHINE) -> list[Path]:
     """Bring cilia/datapath/objects up to date with bpf/*.c; return what was compiled."""
-    headers = [*root.glob("bpf/**/*.h"), root / "tools/build.py"]
     built = []
     for source in sorted(root.glob("bpf/*.c")):
         target = root / OBJECTS / source.with_suffix(".o").name
-        if force or is_stale(target, [source, *headers]):
+        if force or is_stale(target, [*bpf_sources(source, root), root / "tools/build.py"]):
             compile_bpf(source, target, root, machine=machine)
             built.append(target)
     return built

@@ -28,6 +28,9 @@ SLACK: Final = 16
 """Absolute growth that is always allowed, because some CPUs need a few more bytes per program."""
 VARIABLES: Final = {
     "masquerades": 1,
+    "has_host_firewall": 1,
+    "filters_frontends": 1,
+    "deny_response_rate": 100,
     "marks_direct_flows": 1,
     "finds_route_source": 1,
     "wireguard_port": 51871,

@@ -303,6 +303,15 @@ class GatewayFamily(IntEnum):
     GATEWAYS = 2
 
 
+class GuardPeer(IntEnum):
+    """``enum guard_peer``."""
+
+    PREFIX = 0
+    NODES = 1
+    PODS = 2
+    LOCAL_PODS = 3
+
+
 class Hook(IntEnum):
     """``enum hook``."""
 
@@ -329,6 +338,13 @@ class HostAddressKind(IntEnum):
 
     OWN = 1
     BROADCAST = 2
+
+
+class HostConstant(IntEnum):
+    """``enum host_constant``."""
+
+    DNS_IFINDEX = 1
+    GUARD_BITS = 64
 
 
 class Identity(IntEnum):

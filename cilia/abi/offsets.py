@@ -415,6 +415,39 @@ class HostAddressKeyOffset(IntEnum):
     ADDRESS = 0
 
 
+class HostGuardKeyOffset(IntEnum):
+    """Members of ``struct host_guard_key``."""
+
+    PREFIXLEN = 0
+    DIRECTION = 4
+    PROTOCOL = 5
+    PORT = 6
+    PEER = 8
+    ADDRESS = 12
+
+
+class HostQueryOffset(IntEnum):
+    """Members of ``struct host_query``."""
+
+    REMOTE = 16
+    LOCAL = 32
+    REMOTE_PORT = 48
+    LOCAL_PORT = 50
+    SLOT = 52
+    PROTOCOL = 54
+    DIRECTION = 55
+
+
+class HostStateOffset(IntEnum):
+    """Members of ``struct host_state``."""
+
+    DEADLINE_NS = 0
+    CONFIRMED_SUBJECT = 8
+    TRIAL_SUBJECT = 12
+    CONFIRMED_SLOT = 16
+    TRIAL_SLOT = 20
+
+
 class HttpProxyOffset(IntEnum):
     """Members of ``struct http_proxy``."""
 

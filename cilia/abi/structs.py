@@ -2313,6 +2313,117 @@ class HostAddressKey(NamedTuple):
 HOST_ADDRESS_KEY: Final = Codec("struct host_address_key", 16, HostAddressKey.pack, HostAddressKey.unpack)
 
 
+HOST_GUARD_KEY_FORMAT = Struct("=IBBHI16s")
+
+
+class HostGuardKey(NamedTuple):
+    """``struct host_guard_key``, 28 bytes."""
+
+    prefixlen: int  # __u32
+    direction: int  # __u8
+    protocol: int  # __u8
+    port: int  # __be16
+    peer: int  # __u32
+    address: bytes  # struct address
+
+    def pack(self) -> bytes:
+        return HOST_GUARD_KEY_FORMAT.pack(
+            self.prefixlen, self.direction, self.protocol, htons(self.port), self.peer, exact(self.address, 16)
+        )
+
+    @classmethod
+    def of(cls, v: tuple[Any, ...]) -> Self:
+        """Build from the values of the flat format."""
+        return tuple.__new__(cls, [v[0], v[1], v[2], ntohs(v[3]), v[4], v[5]])
+
+    @classmethod
+    def unpack(cls, data: Buffer) -> Self:
+        return cls.of(HOST_GUARD_KEY_FORMAT.unpack(data))
+
+    @classmethod
+    def unpack_each(cls, data: Buffer) -> Iterator[Self]:
+        return map(cls.of, HOST_GUARD_KEY_FORMAT.iter_unpack(data))
+
+
+HOST_GUARD_KEY: Final = Codec("struct host_guard_key", 28, HostGuardKey.pack, HostGuardKey.unpack)
+
+
+HOST_QUERY_FORMAT = Struct("=16x16s16sHHHBB")
+
+
+class HostQuery(NamedTuple):
+    """``struct host_query``, 56 bytes."""
+
+    remote: bytes  # struct address
+    local: bytes  # struct address
+    remote_port: int  # __be16
+    local_port: int  # __be16
+    slot: int  # __u16
+    protocol: int  # __u8
+    direction: int  # __u8
+
+    def pack(self) -> bytes:
+        return HOST_QUERY_FORMAT.pack(
+            exact(self.remote, 16),
+            exact(self.local, 16),
+            htons(self.remote_port),
+            htons(self.local_port),
+            self.slot,
+            self.protocol,
+            self.direction,
+        )
+
+    @classmethod
+    def of(cls, v: tuple[Any, ...]) -> Self:
+        """Build from the values of the flat format."""
+        return tuple.__new__(cls, [v[0], v[1], ntohs(v[2]), ntohs(v[3]), v[4], v[5], v[6]])
+
+    @classmethod
+    def unpack(cls, data: Buffer) -> Self:
+        return cls.of(HOST_QUERY_FORMAT.unpack(data))
+
+    @classmethod
+    def unpack_each(cls, data: Buffer) -> Iterator[Self]:
+        return map(cls.of, HOST_QUERY_FORMAT.iter_unpack(data))
+
+
+HOST_QUERY: Final = Codec("struct host_query", 56, HostQuery.pack, HostQuery.unpack)
+
+
+HOST_STATE_FORMAT = Struct("=QIIII")
+
+
+class HostState(NamedTuple):
+    """``struct host_state``, 24 bytes."""
+
+    deadline_ns: int  # __u64
+    confirmed_subject: int  # __u32
+    trial_subject: int  # __u32
+    confirmed_slot: int  # __u32
+    trial_slot: int  # __u32
+
+    def pack(self) -> bytes:
+        return HOST_STATE_FORMAT.pack(
+            self.deadline_ns, self.confirmed_subject, self.trial_subject, self.confirmed_slot, self.trial_slot
+        )
+
+    @classmethod
+    def of(cls, v: tuple[Any, ...]) -> Self:
+        """Build from the values of the flat format."""
+        return tuple.__new__(cls, [v[0], v[1], v[2], v[3], v[4]])
+
+    @classmethod
+    def unpack(cls, data: Buffer) -> Self:
+        return cls.of(HOST_STATE_FORMAT.unpack(data))
+
+    @classmethod
+    def unpack_each(cls, data: Buffer) -> Iterator[Self]:
+        return map(cls.of, HOST_STATE_FORMAT.iter_unpack(data))
+
+
+HOST_STATE: Final = Codec("struct host_state", 24, HostState.pack, HostState.unpack)
+
+
 HTTP_PROXY_FORMAT = Struct("=II6s2x")
 
 

@@ -70,6 +70,9 @@ const volatile __u32 nat_quota = 8192;
 /* The host firewall is on, so pods keep their identity to nodes (lib/policy/pod_to_node.h). */
 const volatile bool has_host_firewall = false;
 
+/* The host's policy also applies to frontends (lib/pipeline/host_firewall.h). */
+const volatile bool filters_frontends = false;
+
 /* Responses to egress denials, per second and sender (lib/emit/deny.h); 0: none are sent. */
 const volatile __u32 deny_response_rate = 0;
 

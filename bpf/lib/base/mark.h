@@ -27,6 +27,8 @@
 #define MARK_UPSTREAM 0xc5000000
 /* Envoy sent the packet with a pod's address. */
 #define MARK_ENVOY 0xc6000000
+/* The host firewall has injected a response for the host at a device's ingress. */
+#define MARK_FOR_HOST 0xc8000000
 
 _Static_assert(!(MARK_MASK & (0x00ff0000 | 0xc000 | 0xd0c4e3)), "marks of other software");
 

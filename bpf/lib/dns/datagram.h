@@ -22,17 +22,15 @@
 
 /* Copy a packet's DNS message to `dns`. The copy is marked as partial if the packet is a fragment,
  * is too long, or is a GSO packet. Paged data is made linear first, because its sender could
- * otherwise change it after the check. */
+ * otherwise change it after the check. `bytes` is the length of the IP payload. */
 __noinline int load_datagram(struct __sk_buff *ctx, const struct packet *packet,
-			     struct dns_context *dns, __u32 is_fragment)
+			     struct dns_context *dns, __u32 is_fragment, __u32 bytes)
 {
 	struct udphdr udp = {};
-	__u32 bytes;
 
 	if (!packet || !dns)
 		return 0;
 	dns->message.bytes = 0;
-	bytes = payload_bytes(ctx, packet);
 	if (bytes <= sizeof(udp) || bpf_skb_pull_data(ctx, ctx->len) ||
 	    bpf_skb_load_bytes(ctx, packet->offset, &udp, sizeof(udp)))
 		return 0;

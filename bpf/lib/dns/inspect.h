@@ -19,6 +19,7 @@
 #include "lib/dns/queries.h"
 #include "lib/dns/rules.h"
 #include "lib/dns/server.h"
+#include "lib/lookup/host.h"
 #include "lib/lookup/locate.h"
 #include "lib/lookup/policy.h"
 #include "lib/trace/budget.h"
@@ -36,7 +37,7 @@ __noinline bool begin_inspection(struct dns_context *dns, const struct packet *p
 	struct policy_query *query;
 
 	if (!dns || !packet || !info ||
-	    !locate_local(info->is_reply ? &packet->destination : &packet->source, &client))
+	    !locate_dns_client(info->is_reply ? &packet->destination : &packet->source, &client))
 		return false;
 	query = &dns->query;
 	*query = (struct policy_query){

@@ -16,6 +16,7 @@
 #include "lib/ct/entry.h"
 #include "lib/ct/key.h"
 #include "lib/dns/context.h"
+#include "lib/dns/host_proxy.h"
 #include "lib/dns/inspect.h"
 #include "lib/parse/cursor.h"
 #include "maps/conntrack.h"
@@ -98,6 +99,26 @@ __noinline bool describe_request(struct dns_context *dns)
 	return true;
 }
 
+/* Begin the inspection of `dns->packet` for the host; returns false if it is not the host's. */
+__noinline bool begin_host_request(struct dns_context *dns)
+{
+	const struct host_proxied *proxied;
+
+	if (!dns || !has_host_firewall)
+		return false;
+	proxied = find_host_proxied(&dns->packet, !dns->request.is_answer);
+	if (!proxied || proxied->is_upstream)
+		return false;
+	dns->info = (struct event_info){.identity = {proxied->identity, proxied->identity},
+					.is_reply = dns->request.is_answer};
+	dns->info.identity[dns->request.is_answer & 1] = IDENTITY_HOST;
+	if (!begin_inspection(dns, &dns->packet, &dns->info))
+		return false;
+	if (proxied->is_guarded)
+		dns->plain = (struct policy_result){};
+	return true;
+}
+
 /* Inspect the message of a request; returns an enum dns_outcome. */
 static __always_inline int inspect_request(struct __sk_buff *ctx, struct dns_context *dns)
 {
@@ -114,7 +135,8 @@ static __always_inline int inspect_request(struct __sk_buff *ctx, struct dns_con
 						bounded(bytes - 1, DNS_LIMIT_BYTES) + 1)
 				 ? 0
 				 : bytes;
-	if (!describe_request(dns) || !begin_inspection(dns, &dns->packet, &dns->info))
+	if (describe_request(dns) ? !begin_inspection(dns, &dns->packet, &dns->info)
+				  : !begin_host_request(dns))
 		return DNS_OUTCOME_UNSOLICITED;
 	dns->now_ns = request->time_ns;
 	dns->latency_us = request->latency_us;

@@ -11,6 +11,7 @@
 #include "lib/dns/name_lookup.h"
 #include "lib/dns/server.h"
 #include "lib/dns/use.h"
+#include "lib/lookup/host.h"
 #include "lib/lookup/locate.h"
 #include "lib/lookup/policy.h"
 #include "maps/dns_use.h"
@@ -22,7 +23,7 @@ __noinline bool begin_review(struct __sk_buff *ctx, struct dns_context *dns)
 	struct location pod = {};
 
 	if (!dns || bpf_skb_load_bytes(ctx, 0, &review, sizeof(review)) ||
-	    !locate_local(&review.pod, &pod))
+	    !locate_dns_client(&review.pod, &pod))
 		return false;
 	begin_lookup(dns, pod.ifindex, &review.peer, true);
 	dns->name_id = review.name;

@@ -209,7 +209,8 @@ __noinline int prepare_external(struct __sk_buff *ctx, const struct packet *pack
 	selection = &np->selection;
 	if (packet->tcp_flags & TCP_RST)
 		return -DROP_CT_INVALID;
-	client = packet->hook == HOOK_FROM_OVERLAY ? IDENTITY_POD : client_identity(&packet->source);
+	client =
+	    packet->hook == HOOK_FROM_OVERLAY ? IDENTITY_POD : client_identity(&packet->source);
 	if (client < 0)
 		return client;
 	if (packet->protocol == IPPROTO_TCP && !is_syn(packet))
@@ -242,12 +243,12 @@ __noinline int prepare_external(struct __sk_buff *ctx, const struct packet *pack
 }
 
 /* Return true if the backend of a flow still belongs to its frontend, and is still reached in the
- * same way. The flow is then stamped with the change counter, and its tunnel endpoint is
+ * same way. The flow is then stamped with `change_counter`, and its tunnel endpoint is
  * updated. */
-__noinline int keeps_backend(struct nodeport_context *np, struct external_flow *flow)
+__noinline int keeps_backend(struct nodeport_context *np, struct external_flow *flow,
+			     __u32 change_counter)
 {
-	__u32 change_counter = begin_validation();
-
+	cpu_barrier(); /* as in begin_validation() */
 	if (!np || !flow || !find_external_frontend(&np->selection, &flow->outer))
 		return false;
 	backend_of(flow, &np->selection.backend);

@@ -114,7 +114,8 @@ __noinline enum stage stage_dns(struct __sk_buff *ctx, struct pipeline *state)
 		return forward_unless(ctx, state, -DROP_POLICY_NOT_READY);
 	if (packet->fragment == FRAGMENT_LATER)
 		return forward_unless(ctx, state, is_filtered(dns) ? -DROP_FRAGMENT : 0);
-	load_datagram(ctx, packet, dns, packet->fragment | state->is_reply_fragment);
+	load_datagram(ctx, packet, dns, packet->fragment | state->is_reply_fragment,
+		      payload_bytes(ctx, packet));
 	dns->now_ns = bpf_ktime_get_ns();
 	outcome = state->info.is_reply ? inspect_answer(dns, packet) : inspect_query(dns, packet);
 	report_dns(dns, packet, &state->info, outcome, is_decrypted(ctx));

@@ -32,6 +32,7 @@
 #include "lib/nodeport/table.h"
 #include "lib/parse/fragment.h"
 #include "lib/parse/l4.h"
+#include "lib/pipeline/host_firewall.h"
 #include "lib/pipeline/stage.h"
 #include "lib/trace/drop.h"
 #include "maps/address.h"
@@ -122,10 +123,10 @@ static __always_inline enum stage after_nodeport(struct __sk_buff *ctx, struct p
 /* Return true if a client's packet cannot use its flow: it is the SYN of another connection, or
  * the backend is gone. */
 static __always_inline bool is_flow_over(const struct packet *packet, struct nodeport_context *np,
-					 struct external_flow *flow)
+					 struct external_flow *flow, bool is_stale, __u32 counter)
 {
 	return (is_syn(packet) && is_new_connection(flow, bpf_ntohl(packet->sequence))) ||
-	       (!is_stamp_valid(flow->stamp, read_change_counter(), 0) && !keeps_backend(np, flow));
+	       (is_stale && !keeps_backend(np, flow, counter));
 }
 
 /* Handle a packet from an uplink that belongs to a known external flow. A frame that a switch
@@ -148,11 +149,16 @@ __noinline enum stage stage_nodeport(struct __sk_buff *ctx, struct pipeline *sta
 	if (!flow)
 		return is_local(&packet->destination) ? STAGE_CONNTRACK : STAGE_NODEPORT_NEW;
 	if (is_same_key(&flow->outer, &np->key)) {
+		__u32 counter = read_change_counter();
+		bool is_stale = !is_stamp_valid(flow->stamp, counter, 0);
+
+		if (is_stale && !admits_client(ctx, state, false, &counter))
+			return done(state, TC_ACT_SHOT);
 		if (flow->state & EXTERNAL_TENTATIVE && !keeps_tentative(packet, np, flow)) {
 			remove_external(flow->number);
 			return STAGE_NODEPORT_NEW;
 		}
-		if (!is_flow_over(packet, np, flow))
+		if (!is_flow_over(packet, np, flow, is_stale, counter))
 			return after_nodeport(ctx, state, from_client(ctx, packet, np, flow));
 		save_replaced(packet, flow);
 		remove_external(flow->number);
@@ -190,6 +196,8 @@ __noinline enum stage stage_nodeport_new(struct __sk_buff *ctx, struct pipeline 
 		return after_nodeport(ctx, state, 0);
 	if (packet->is_error)
 		return STAGE_COPY_ERROR;
+	if (!admits_client(ctx, state, true, &change_counter))
+		return done(state, TC_ACT_SHOT);
 	verdict = prepare_external(ctx, packet, np, change_counter) ?: insert_external(np);
 	if (verdict)
 		return conclude(ctx, state,

@@ -67,6 +67,8 @@ __noinline enum stage stage_dns_proxy(struct __sk_buff *ctx, struct pipeline *st
 	packet = &state->packet;
 	if (packet->protocol != IPPROTO_TCP)
 		return conclude(ctx, state, -DROP_UNKNOWN_L4);
+	if (has_host_firewall && is_proxied_for_host(packet) && read_host_slots(NULL))
+		return done(state, TC_ACT_UNSPEC); /* host_ingress forwards it */
 	state->ct.from = ct_key_of(packet, &state->ct.key);
 	entry = lookup_flow(packet, &state->ct.key);
 	if (is_syn(packet) || (entry && entry->state & CT_UPSTREAM)) {

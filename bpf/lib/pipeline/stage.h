@@ -28,6 +28,7 @@
 #include "lib/nat/masquerade.h"
 #include "lib/nodeport/table.h"
 #include "lib/policy/decision.h"
+#include "lib/policy/host.h"
 #include "lib/trace/drop.h"
 #include "lib/trace/event.h"
 #include "maps/address.h"
@@ -97,6 +98,7 @@ struct pipeline {
 	struct nat_target nat_target;
 	struct route route;
 	struct event_info saved_info;
+	struct host_decision host;
 };
 
 struct {
@@ -180,7 +182,9 @@ static __always_inline enum stage deny(struct __sk_buff *ctx, struct pipeline *s
 				       const struct event_info *info, __u32 reason)
 {
 	state->action = drop(ctx, &state->packet, info, -(int)reason);
-	return wants_deny_response(info, reason) && state->packet.hook == HOOK_FROM_POD ? STAGE_DENY : STAGE_DONE;
+	return wants_deny_response(info, reason) && state->packet.hook == HOOK_FROM_POD
+		   ? STAGE_DENY
+		   : STAGE_DONE;
 }
 
 /* Drop a packet of a denied flow. A local client of Envoy also gets a RST, because it would

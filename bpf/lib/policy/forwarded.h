@@ -17,6 +17,7 @@
 #include "lib/base/address.h"
 #include "lib/base/config.h"
 #include "lib/base/packet.h"
+#include "lib/dns/proxy.h"
 #include "lib/lookup/locate.h"
 #include "lib/parse/cursor.h"
 #include "maps/conntrack.h"
@@ -32,11 +33,21 @@ static __always_inline void write_forwarded_mac(__u8 *mac)
 	mac[ETH_ALEN - 1] = 'f';
 }
 
+/* Return true if the DNS proxy sends a leaving packet in the host's place. */
+__noinline bool is_sent_for_host(struct __sk_buff *ctx)
+{
+	const struct dns_proxy *proxy = find_proxy();
+
+	return proxy && proxy->ifindex == ctx->ingress_ifindex;
+}
+
 /* Return true if the host's stack has forwarded a packet, instead of creating it. IPv6 fragments
  * can lose their ingress device (ip6_copy_metadata()), but only the host's own have a socket. */
 static __always_inline bool is_forwarded_by_stack(struct __sk_buff *ctx,
 						  const struct packet *packet)
 {
+	if (has_host_firewall && is_sent_for_host(ctx))
+		return false;
 	return ctx->ingress_ifindex > LOOPBACK_IFINDEX ||
 	       (packet->family == 6 && packet->fragment && !ctx->sk);
 }
