@@ -24,9 +24,10 @@ from cilia.policy.engine.events import PolicyPut, ServiceChanged
 from cilia.policy.engine.options import Options
 from cilia.policy.engine.rules import Policy
 from cilia.policy.engine.selectors import ContainerPort, excludes_pods, make_peer, selects
-from cilia.policy.explain.evaluation import Evaluator, SideVerdict
+from cilia.policy.explain.evaluation import Evaluator
 from cilia.policy.explain.flow_ends import FlowEnd
 from cilia.policy.explain.packet import Packet
+from cilia.policy.explain.side_verdict import SideVerdict
 
 _CILIUM_GATEWAY: Final = FlowEnd("ingress", make_peer(Identity(Reserved.INGRESS), frozenset({INGRESS})), False)
 _WORLD: Final = FlowEnd("world", make_peer(Identity(Reserved.WORLD), frozenset({INGRESS._replace(key="world")})), False)

@@ -6,11 +6,11 @@ workloads take seconds.
 """
 
 from collections.abc import Container, Iterable, Iterator, Mapping, Sequence
-from dataclasses import dataclass, replace
+from dataclasses import replace
 from typing import NamedTuple
 
 from cilia.contracts.direction import Direction
-from cilia.contracts.explanations import RulePath, TierStep, VerdictReason
+from cilia.contracts.explanations import RulePath, VerdictReason
 from cilia.contracts.tables import DNS_PROTOCOLS
 from cilia.dns.resolv_conf import DNS_PORT
 from cilia.policy.engine.authentication import can_authenticate
@@ -22,80 +22,30 @@ from cilia.policy.engine.peer_classes import HOST
 from cilia.policy.engine.port_ranges import PORT_BITS
 from cilia.policy.engine.rules import Action, Policy, PortRange, Rule, Selector, Spec, Tier
 from cilia.policy.engine.selectors import Peer, selects
-from cilia.policy.engine.tiers import matches_flow
+from cilia.policy.engine.tiers import Step
 from cilia.policy.engine.unknown_pods import presume_denial
-from cilia.policy.explain.clauses import Clause, ProxyRules, clauses_of
+from cilia.policy.explain.clauses import Clause, clauses_of
 from cilia.policy.explain.flow_ends import NOT_ALLOCATED, FlowEnd
 from cilia.policy.explain.names import matches_any
 from cilia.policy.explain.packet import Packet
 from cilia.policy.explain.prohibited import is_prohibited
-from cilia.policy.explain.requests import RequestVerdict, evaluate_request
+from cilia.policy.explain.side_verdict import (
+    Evaluation,
+    SideVerdict,
+    distinct_paths,
+    evaluate_proxied,
+    with_baseline,
+    with_path,
+)
 from cilia.policy.explain.tiers import (
     NO_TIERS,
     TieredRules,
     TierOutcomes,
+    matching_steps,
     override_rules,
-    path_of,
     tiered_rules,
     walk_tiers,
 )
-
-
-@dataclass(frozen=True, slots=True)
-class SideVerdict:
-    """Verdict of one party's policies; fields as in :class:`cilia.contracts.explanations.Side`."""
-
-    allowed: bool
-    because: VerdictReason
-    rules: tuple[RulePath, ...] = ()
-    isolated_by: tuple[str, ...] = ()
-    audited: bool = False
-    """The flow is denied, but audit mode forwards it."""
-    proxied: ProxyRules = ()
-    denies_unmatched: bool = False
-    """Envoy denies the requests that ``proxied`` does not allow."""
-    request: RequestVerdict | None = None
-    """The result of ``proxied`` for the packet's request."""
-    assumption: str = ""
-    """A claim that cannot be checked, without which the request is denied."""
-    bypassed: tuple[RulePath, ...] = ()
-    """HTTP and TLS rules that match, but do not apply because the whole connection is allowed."""
-    lifted_by: tuple[RulePath, ...] = ()
-    """Rules without HTTP or TLS fields that allow the requests which ``proxied`` does not."""
-    tiers: tuple[TierStep, ...] = ()
-    reaches_baseline: bool = False
-    """No rule of a policy without a tier matches, and no such policy isolates the subject."""
-
-    @property
-    def passed_by(self) -> tuple[RulePath, ...]:
-        """The Pass rules that took the flow to a later tier."""
-        return tuple(each.path for each in self.tiers if each.path and each.action == Action.PASS)
-
-    def forwarded(self, packet: Packet) -> Packet:
-        """Return a packet as it leaves this side."""
-        return replace(packet, request=self.request.forwarded) if self.request else packet
-
-
-class Evaluation(NamedTuple):
-    """The egress and ingress verdicts of a flow. Ingress does not count if egress denies."""
-
-    egress: SideVerdict
-    ingress: SideVerdict
-
-    @property
-    def allowed(self) -> bool:
-        """Whether the flow passes."""
-        return self.egress.allowed and self.ingress.allowed
-
-    @property
-    def is_assumed(self) -> bool:
-        """Whether the flow is allowed only under an assumption."""
-        return self.allowed and bool(self.egress.assumption or self.ingress.assumption)
-
-    @property
-    def deciding(self) -> tuple[SideVerdict, ...]:
-        """The sides that the data plane evaluates: egress, and ingress unless egress denies."""
-        return (self.egress, self.ingress) if self.egress.allowed else (self.egress,)
 
 
 class SubjectRules(NamedTuple):
@@ -141,6 +91,7 @@ class Evaluator:
         self._mode = engine.mode
         self._policies = engine.policies if policies is None else policies
         self._applying: dict[Peer, SubjectRules] = {}
+        self._steps: dict[tuple[Peer, Peer, Packet, bool], list[Step]] = {}
         self._selects: dict[tuple[int, Peer], bool] = {}
         self._covering: dict[tuple[bool, Packet], frozenset[Match]] = {}
         self._matches: dict[tuple[int, Peer], frozenset[Match]] = {}  # by id(); the rules outlive this cache
@@ -196,19 +147,17 @@ class Evaluator:
             verdict = self._evaluate_rules(applying, subject, peer, packet, egress=egress, tiers=tiers)
             is_only_proxied = verdict.proxied and not verdict.lifted_by
             if verdict.allowed and (verdict.reaches_baseline or (is_only_proxied and not applying.isolated_by[egress])):
-                return _with_path(verdict, tiers._replace(admin=tiers.admin._replace(audited=None)))
+                return with_path(verdict, tiers._replace(admin=tiers.admin._replace(audited=None)))
         verdict = self._evaluate_audited(tiers, subject, peer, packet, egress=egress)
-        return verdict if tiers is NO_TIERS or verdict.because is VerdictReason.HOST else _with_path(verdict, tiers)
+        return verdict if tiers is NO_TIERS or verdict.because is VerdictReason.HOST else with_path(verdict, tiers)
 
     def _walk_tiers(self, subject: FlowEnd, peer: FlowEnd, packet: Packet, *, egress: bool) -> TierOutcomes:
-        rules = [each for each in self.rules_for(subject).tiered if each[1].egress == egress]
-        if not rules:
+        if not (rules := self.rules_for(subject).tiered):
             return NO_TIERS
-        matching = [
-            step
-            for step, rule in rules
-            if matches_flow(rule, subject.peer, peer.peer, protocol=packet.protocol, port=packet.port)
-        ]
+        if (key := (subject.peer, peer.peer, packet.connection, egress)) not in self._steps:
+            self._steps[key] = matching_steps(rules, subject.peer, peer.peer, packet, egress=egress)
+        if not (matching := self._steps[key]) and all(rule.egress != egress for _, rule in rules):
+            return NO_TIERS
         return walk_tiers(matching, lambda patterns: self._has_name(patterns, subject, peer, packet))
 
     def _evaluate_audited(
@@ -255,18 +204,11 @@ class Evaluator:
         proxied = tuple((path, rule.layer7) for path, rule in matching if rule.layer7)
         plain = [(path, rule) for path, rule in matching if not rule.layer7] if proxied else matching
         default = self._default(applying, subject, egress=egress, is_from_host=is_from_host)
-        if (
-            default.reaches_baseline
-            and (step := tiers.baseline.deciding)
-            and (step.action is Action.ACCEPT or not proxied)
-        ):
-            default = replace(
-                default, allowed=step.action is Action.ACCEPT, because=VerdictReason.RULE, rules=(path_of(step),)
-            )
+        default = with_baseline(default, tiers, is_proxied=bool(proxied))
         if peer.peer.is_unknown and not admin and (default.allowed or any(not rule.deny for _, rule in matching)):
             presumed = (each for each in applying.presumed if each[1].egress == egress)
             matching = matching + [each for each in presumed if self._rule_matches(each[1], subject, peer, packet)]
-        if denying := _distinct(
+        if denying := distinct_paths(
             path
             for path, rule in matching
             if rule.deny or (rule.requires_authentication and not self._is_authenticated(peer.peer))
@@ -275,27 +217,27 @@ class Evaluator:
                 return SideVerdict(True, VerdictReason.HOST)
             denied = SideVerdict(False, VerdictReason.RULE, denying)
             if self._audits[egress] and proxied and not (is_from_host and plain):  # Envoy forwards it
-                found = _evaluate_proxied(proxied, packet, denied)
+                found = evaluate_proxied(proxied, packet, denied)
                 return replace(found, allowed=False, rules=denying) if found.allowed else found
             return denied
         if matching and not proxied:
-            return SideVerdict(True, VerdictReason.RULE, _distinct(path for path, _ in matching))
+            return SideVerdict(True, VerdictReason.RULE, distinct_paths(path for path, _ in matching))
         if not matching:
             return default
-        bypassed = _distinct(path for path, _ in proxied)
+        bypassed = distinct_paths(path for path, _ in proxied)
         if plain:
-            paths = _distinct(path for path, rule in matching if not rule.layer7 or rule.requires_authentication)
+            paths = distinct_paths(path for path, rule in matching if not rule.layer7 or rule.requires_authentication)
             allowed = SideVerdict(True, VerdictReason.RULE, paths)
             if is_from_host or any(rule.dns for _, rule in plain):
                 return replace(allowed, bypassed=bypassed)
-            found = _evaluate_proxied(proxied, packet, allowed, is_open=True)
-            rules = _distinct((*paths, *found.rules)) if found.allowed else ()
-            return replace(found, rules=rules, lifted_by=_distinct(path for path, _ in plain))
+            found = evaluate_proxied(proxied, packet, allowed, is_open=True)
+            rules = distinct_paths((*paths, *found.rules)) if found.allowed else ()
+            return replace(found, rules=rules, lifted_by=distinct_paths(path for path, _ in plain))
         if is_from_host and default.allowed:
             return replace(default, bypassed=bypassed)
         is_open = default.allowed and not self.rules_for(subject).isolated_by[egress]  # not even in audit mode
         return replace(
-            _evaluate_proxied(proxied, packet, default, is_open=is_open), denies_unmatched=not default.allowed
+            evaluate_proxied(proxied, packet, default, is_open=is_open), denies_unmatched=not default.allowed
         )
 
     def _is_authenticated(self, peer: Peer) -> bool:
@@ -444,33 +386,6 @@ class Evaluator:
         if known is None:
             known = self._selects[id(selector), peer] = selects(selector, peer)
         return known
-
-
-def _evaluate_proxied(rules: ProxyRules, packet: Packet, default: SideVerdict, *, is_open: bool = False) -> SideVerdict:
-    """Return the verdict on a proxied connection, or on its request."""
-    if packet.request is None:
-        return SideVerdict(True, VerdictReason.RULE, _distinct(path for path, _ in rules), proxied=rules)
-    found = evaluate_request(rules, packet.request, is_open=is_open)
-    verdict = SideVerdict(False, VerdictReason.REFUSED) if found.is_refused else default
-    if found.clauses:
-        paths = _distinct(each.path for each in found.clauses)
-        verdict = SideVerdict(True, VerdictReason.RULE, paths, assumption="" if default.allowed else found.assumption)
-    return replace(verdict, proxied=rules, request=found)
-
-
-def _with_path(verdict: SideVerdict, tiers: TierOutcomes) -> SideVerdict:
-    """Add the path through the tiers to a verdict, and report an audited Deny on that path."""
-    path = tiers.describe(reaches_baseline=verdict.reaches_baseline, allowed=verdict.allowed and not verdict.audited)
-    if verdict.allowed and (audited := [each.path for each in path if each.path and each.is_audited]):
-        return replace(
-            verdict, because=VerdictReason.RULE, rules=(audited[0],), isolated_by=(), audited=True, tiers=path
-        )
-    admin = tiers.admin.deciding
-    return replace(verdict, rules=(path_of(admin),) if admin and verdict.rules else verdict.rules, tiers=path)
-
-
-def _distinct(paths: Iterable[RulePath]) -> tuple[RulePath, ...]:
-    return tuple(dict.fromkeys(paths))
 
 
 def subject_rules(specs: Sequence[tuple[str, Spec]], admits_host: bool) -> SubjectRules:

@@ -31,7 +31,7 @@ from cilia.policy.engine.rules import Authentication, Rule, Tier
 from cilia.policy.engine.selectors import selects
 from cilia.policy.engine.service_peers import peers_of
 from cilia.policy.explain.clauses import ProxyRules, clauses_of, describe_clause
-from cilia.policy.explain.evaluation import Evaluator, SideVerdict
+from cilia.policy.explain.evaluation import Evaluator
 from cilia.policy.explain.flow_ends import Directory, FlowEnd, UnknownPeer, resolve_ends
 from cilia.policy.explain.mismatch import dns_mismatches, peer_mismatches, port_mismatches, selector_mismatches
 from cilia.policy.explain.name_advice import advise_on_names
@@ -40,6 +40,7 @@ from cilia.policy.explain.packet import Packet, read_port, read_query
 from cilia.policy.explain.request_advice import request_mismatches, request_notes, suggest_rule
 from cilia.policy.explain.request_input import read_request
 from cilia.policy.explain.requests import uses_tls
+from cilia.policy.explain.side_verdict import SideVerdict
 from cilia.policy.explain.suggestion import allow_policy
 
 MAX_NEAR_RULES: Final = 3

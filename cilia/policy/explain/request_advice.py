@@ -10,10 +10,10 @@ from cilia.contracts.http_requests import HttpRequest
 from cilia.contracts.layer7 import HeaderMismatch, HttpRule, Layer7Rule
 from cilia.contracts.names import display_key
 from cilia.policy.explain.clauses import Clause, ProxyRules, describe_header
-from cilia.policy.explain.evaluation import SideVerdict
 from cilia.policy.explain.names import matches_any
 from cilia.policy.explain.packet import Packet
 from cilia.policy.explain.requests import allows, header_value, proxy_request, uses_tls, with_any_request
+from cilia.policy.explain.side_verdict import SideVerdict
 from cilia.policy.explain.summaries import matches
 from cilia.proxy.matching import Request, normalise_path
 from cilia.proxy.path_patterns import ANY_QUERY, escape

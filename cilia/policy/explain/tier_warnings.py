@@ -31,7 +31,8 @@ from cilia.policy.engine.selectors import Peer, make_peer, selects
 from cilia.policy.engine.tiers import Step, matches_flow
 from cilia.policy.explain.flow_ends import NOT_ALLOCATED, end_of_name
 from cilia.policy.explain.names import matches_any
-from cilia.policy.explain.tiers import TieredRules, tiered_rules, walk_tiers
+from cilia.policy.explain.packet import Packet
+from cilia.policy.explain.tiers import TieredRules, matching_steps, tiered_rules, walk_tiers
 
 _MAX_PEERS: Final = 8
 """Maximum number of identities that are tried for one selector."""
@@ -130,11 +131,7 @@ class _OverrideSearch:
                     return False
                 if all(matches_flow(each, subject, peer, protocol=protocol, port=port) for each in (rule, other)):
                     self._spend(len(admin))
-                    matching = [
-                        each
-                        for each, its in admin
-                        if its.egress == rule.egress and matches_flow(its, subject, peer, protocol=protocol, port=port)
-                    ]
+                    matching = matching_steps(admin, subject, peer, Packet(protocol, port), egress=rule.egress)
                     if walk_tiers(matching, partial(matches_any, name=name)).admin.first == step:
                         return True
         return False

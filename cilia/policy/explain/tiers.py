@@ -6,7 +6,9 @@ from typing import Final, NamedTuple
 
 from cilia.contracts.explanations import RulePath, TierStep
 from cilia.policy.engine.rules import Action, Authentication, Rule, Spec, Tier
-from cilia.policy.engine.tiers import Step, ordered_rules, steps_of, walk_tier
+from cilia.policy.engine.selectors import Peer
+from cilia.policy.engine.tiers import Step, matches_flow, ordered_rules, steps_of, walk_tier
+from cilia.policy.explain.packet import Packet
 
 TieredRules = tuple[tuple[Step, Rule], ...]
 MIDDLE_TIER: Final = "NetworkPolicy"
@@ -15,6 +17,15 @@ MIDDLE_TIER: Final = "NetworkPolicy"
 def tiered_rules(specs: Iterable[tuple[str, Spec]]) -> TieredRules:
     """Return the rules of the specs that have a tier. Each spec comes with its policy's key."""
     return tuple(each for key, spec in specs if spec.tier for each in steps_of(key, spec, ordered_rules(spec)))
+
+
+def matching_steps(rules: TieredRules, subject: Peer, peer: Peer, packet: Packet, *, egress: bool) -> list[Step]:
+    """Return the rules for a flow's direction, peer and port, whatever their names are."""
+    return [
+        step
+        for step, rule in rules
+        if rule.egress == egress and matches_flow(rule, subject, peer, protocol=packet.protocol, port=packet.port)
+    ]
 
 
 def path_of(step: Step) -> RulePath:

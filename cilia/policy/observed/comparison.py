@@ -9,7 +9,7 @@ from cilia.contracts.explanations import RulePath
 from cilia.contracts.messages import Message
 from cilia.contracts.protocols import IpProtocol, protocol_name
 from cilia.policy.engine.rules import Policy
-from cilia.policy.explain.evaluation import Evaluation
+from cilia.policy.explain.side_verdict import Evaluation
 from cilia.policy.observed.evaluator import FlowEvaluator, is_audited
 from cilia.policy.observed.flows import ObservedFlow, name_of
 from cilia.policy.observed.node_ends import NodeEnds

@@ -14,9 +14,10 @@ from cilia.policy.engine.events import PolicyPut, ServiceChanged
 from cilia.policy.engine.options import Mode, Options
 from cilia.policy.engine.rules import Policy
 from cilia.policy.explain.clauses import Clause
-from cilia.policy.explain.evaluation import Evaluation, Evaluator, SideVerdict
+from cilia.policy.explain.evaluation import Evaluator
 from cilia.policy.explain.host_evaluation import HostEvaluator, HostRules, RuleSelector, host_rule_paths
 from cilia.policy.explain.packet import Packet
+from cilia.policy.explain.side_verdict import Evaluation, SideVerdict
 from cilia.policy.observed.flow_ends import RecordedEnds
 from cilia.policy.observed.flows import ObservedFlow, Resolvers, node_labels_of
 

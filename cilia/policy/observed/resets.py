@@ -8,7 +8,7 @@ from functools import lru_cache
 
 from cilia.contracts.layer7 import Layer7
 from cilia.policy.explain.clauses import ProxyRules
-from cilia.policy.explain.evaluation import Evaluation, SideVerdict
+from cilia.policy.explain.side_verdict import Evaluation, SideVerdict
 from cilia.proxy.matching import Request, match_request
 from cilia.proxy.precedence import keeps_termination
 

@@ -13,8 +13,8 @@ from cilia.contracts.protocols import protocol_number
 from cilia.contracts.service_parts import ServicePart
 from cilia.policy.engine.options import Options
 from cilia.policy.engine.rules import Policy
-from cilia.policy.explain.evaluation import Evaluation
 from cilia.policy.explain.packet import Packet
+from cilia.policy.explain.side_verdict import Evaluation
 from cilia.policy.observed.evaluator import FlowEvaluator
 from cilia.policy.observed.uncertainty import find_uncertainty
 

@@ -7,8 +7,8 @@ from typing import Final
 from cilia.contracts.http_requests import RequestSummary
 from cilia.contracts.layer7 import Layer7Rule
 from cilia.policy.explain.clauses import Clause, clauses_of
-from cilia.policy.explain.evaluation import Evaluation, SideVerdict
 from cilia.policy.explain.packet import Packet
+from cilia.policy.explain.side_verdict import Evaluation, SideVerdict
 from cilia.policy.explain.summaries import matches
 from cilia.proxy.path_patterns import ANY_QUERY
 

@@ -7,7 +7,7 @@ from cilia.contracts.flows import PolicyVerdict
 from cilia.contracts.messages import Message
 from cilia.contracts.networks import is_network_key
 from cilia.policy.explain.clauses import Clause, clauses_of, describe_clause
-from cilia.policy.explain.evaluation import SideVerdict
+from cilia.policy.explain.side_verdict import SideVerdict
 from cilia.policy.observed.evaluator import FlowEvaluator
 from cilia.policy.observed.flows import ObservedFlow
 from cilia.policy.observed.uncertainty import may_hide_use

@@ -18,10 +18,11 @@ from cilia.contracts.protocols import ICMP_ANSWERS, TRANSPORTS
 from cilia.contracts.tables import policy_cookie
 from cilia.policy.engine.clusters import cluster_label
 from cilia.policy.engine.options import Options
-from cilia.policy.explain.evaluation import Evaluation, Evaluator
+from cilia.policy.explain.evaluation import Evaluator
 from cilia.policy.explain.explanation import explain
 from cilia.policy.explain.flow_ends import FlowEnd, end_of_address, end_of_identity
 from cilia.policy.explain.packet import Packet
+from cilia.policy.explain.side_verdict import Evaluation
 from cilia.policy.observed.evaluator import FlowEvaluator
 from cilia.policy.simulate.cluster import DescribedCluster, build_cluster
 from laboratory.datapath.rig import NODE, OTHER_NODE, node

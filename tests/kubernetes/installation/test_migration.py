@@ -13,6 +13,7 @@ from cilia.contracts.messages import Empty
 from cilia.contracts.replicas import ReplicaStatus
 from cilia.errors import Unavailable
 from cilia.files.resources import EXAMPLES
+from laboratory.kubernetes import gateway_api
 from laboratory.kubernetes.apiserver import ApiServer
 from laboratory.programs.services import Harness
 from laboratory.wait import wait_until
@@ -122,3 +123,14 @@ async def test_cilia_status_lists_ignored_cilium_objects_with_helm_chart_rbac(
             "Cilia ignores CiliumEnvoyConfig proxy; see 'cilia migrate check'",
             "Cilia ignores CiliumFuture a, b, c, d, e and more; see 'cilia migrate check'",
         ]
+
+
+async def test_admin_network_policies_are_reported_with_their_replacement(apiserver: ApiServer) -> None:
+    crd = json.dumps(gateway_api.definition("ClusterNetworkPolicy", "v1alpha1"))
+    apiserver.apply(json.loads(crd.replace("ClusterN", "AdminN").replace("clustern", "adminn")))
+    apiserver.kubectl("wait", "--for=condition=Established", "crd", "--all")
+    version = "policy.networking.k8s.io/v1alpha1"
+    apiserver.apply({"apiVersion": version, "kind": "AdminNetworkPolicy", "metadata": {"name": "old"}})
+    async with connect_api(ApiConfig(kubeconfig=str(apiserver.kubeconfig))) as client:
+        await (ignored := IgnoredObjects(client, ())).refresh()
+    assert "ignores AdminNetworkPolicy old; convert it to a ClusterNetworkPolicy" in ignored.warnings[0]

@@ -23,6 +23,7 @@ from cilia.policy.simulate.cases import run_cases
 from cilia.policy.simulate.cluster import build_cluster
 from cilia.policy.simulate.description import Description
 from laboratory.cluster_policies import ALL_ADDRESSES, ALL_PODS, cluster_policy, egress, ingress, pods, port
+from tests.cluster.manual.test_guides import example
 from tests.unit.kubernetes.imports.manifests import CNP, cnp, manifest
 
 PODS = [
@@ -56,6 +57,13 @@ def test_explanation_shows_each_tier_and_a_policy_that_overrides_the_baseline():
     ]
     assert not explained.allowed
     assert explain(build(PASS_WEB, BASELINE, yaml.safe_load(explained.ingress.suggestion))).allowed
+
+
+def test_example_in_the_guide_has_the_effects_that_it_describes():
+    page = "guides/cluster-network-policy.md"
+    cluster = build(*yaml.safe_load_all(example(page, "Write a policy").replace("443", "80")))
+    assert example(page, "See what decides") in "\n".join(describe_explanation(explain(cluster)))
+    assert [explain(cluster, destination=each).allowed for each in ("a.example.com", "a.org")] == [True, False]
 
 
 def test_admin_deny_gets_no_suggestion():
