@@ -87,7 +87,10 @@ def _describe_rejection(at: Field, error: BadPolicy) -> Result:
 def _check_policy(at: Field) -> Iterator[Result]:
     parsed = policies.parse_object(at, "default")
     yield from (_classify_warning(text, at) for text in policy_warnings(parsed.kind, parsed.document))
-    rules = [rule for spec in parsed.policy.specs for rule in spec.rules]
+    if parsed.policy.host_specs:
+        text = "it needs hostFirewall.enabled, cannot deny the cluster's own traffic, and is rolled back if it cuts SSH"
+        yield Support.DIFFERENT, text, at
+    rules = [rule for spec in parsed.policy.all_specs for rule in spec.rules]
     if any(rule.fqdns for rule in rules):
         by_name = "domainNames" if parsed.kind == KCNP else "toFQDNs"
         yield (

@@ -52,6 +52,7 @@ _KEY_MAPPING: Final[dict[str, tuple[str, Callable[[Value], object]]]] = {
     "devices": ("agent.settings.uplinks", lambda value: [*map(_DEVICE_READER, read_list(value))]),
     "endpointHealthChecking.enabled": ("agent.settings.health.endpoint", boolean),
     "endpointLockdownOnMapOverflow": ("endpointLockdownOnMapOverflow", boolean),
+    "hostFirewall.enabled": ("hostFirewall.enabled", boolean),
     "hubble.dropEventEmitter.enabled": ("services.kubernetes.settings.flow_events", boolean),
     "labels": ("services.identity.settings.labels", label_rules),
     "loadBalancer.acceleration": ("agent.settings.balancer.xdp", lambda value: _ACCELERATION(value) != "disabled"),

@@ -78,7 +78,7 @@ def check_switches(to: Conversion, objects: Sequence[Field], policies: Sequence[
     """Report the objects whose effect changes, because Cilia lacks one of Cilium's switches."""
     users = {text_at(at, "kind"): subject_of(at) for at in objects}
     for each in policies:
-        rules = [rule for spec in each.policy.specs for rule in spec.rules]
+        rules = [rule for spec in each.policy.all_specs for rule in spec.rules]
         if '"fromNodes"' in each.document or '"toNodes"' in each.document:
             users["nodes"] = each.key
         if any(rule.layer7 or rule.dns for rule in rules):

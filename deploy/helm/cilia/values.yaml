@@ -54,6 +54,26 @@ apiServers: []
 # `ipBlock` always matches them.
 policyCIDRMatchMode: []
 
+# Policies for the nodes themselves (docs/guides/host-firewall.md).
+hostFirewall:
+  # Enforce the CiliumClusterwideNetworkPolicies that have a `nodeSelector`.
+  enabled: false
+  # Time after which a node rolls back a host policy that is not confirmed.
+  probationSeconds: 180
+  # With `manual`, each change of host policies needs `cilia policy confirm`.
+  confirmation: auto
+  # Apply host policies to NodePorts, host ports and LoadBalancer addresses too.
+  frontends: false
+  # Networks from which no host policy can deny SSH, NATS and the API server.
+  adminNetworks: []
+  # TCP ports of SSH. A new host policy that cuts an open session on one is rolled back.
+  sshPorts: [22]
+  # Networks from which new nodes can always join. If empty, each node uses its own subnet if that
+  # is private.
+  joinNetworks: []
+  # Further servers that no host policy can cut a node off from, each as a URL or `host:port`.
+  servers: []
+
 # With `icmp`, a connection that egress policy denies fails at once. With `none`, it times out.
 policyDenyResponse: none
 

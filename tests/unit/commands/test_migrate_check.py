@@ -95,7 +95,13 @@ def test_migrate_check_finds_helm_values_among_unrelated_files(check: Check, fil
         (manifest("CiliumBGPPeeringPolicy", "{}"), "its BGP sessions do not start"),
         (manifest("CiliumFuture", "{}"), "Cilia does not know this kind"),
         (manifest("CiliumNetworkPolicy", "{endpointSelector: {}, ingres: []}"), "that it selects: spec.ingres"),
-        (manifest("CiliumClusterwideNetworkPolicy", "{nodeSelector: {}, ingress: [{}]}"), "selects nothing"),
+        (
+            manifest(
+                "CiliumClusterwideNetworkPolicy",
+                "{nodeSelector: {}, ingress: [authentication: {mode: test-always-fail}]}",
+            ),
+            "allows no traffic",
+        ),
         (manifest("CiliumNetworkPolicy", "{endpointSelector: {}, ingress: [{fromEntities: [unmanaged]}]}"), "entity"),
         (manifest("CiliumL2AnnouncementPolicy", "{}"), "it announces nothing"),
         (manifest("CiliumCIDRGroup", "{externalCIDRs: ['${LAN}']}"), "pass --var LAN="),

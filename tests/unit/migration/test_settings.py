@@ -30,7 +30,7 @@ def names(*patterns: str) -> str:
         "daemon: {enableSourceIPVerification: false}",
         "extraConfig: {enable-source-ip-verification: 'false'}",
         "extraArgs: [--allow-localhost, policy]",
-        "extraEnv: [{name: CILIUM_ENABLE_HOST_FIREWALL, value: 'true'}]",
+        "extraEnv: [{name: CILIUM_POLICY_AUDIT_MODE, value: 'true'}]",
         "k8sNetworkPolicy: {enabled: false}",
         "enableNonDefaultDenyPolicies: false",
         "nodePort: {enabled: false, addresses: [192.0.2.0/24]}",

@@ -9,7 +9,6 @@ _AFTER_INSTALLING: Final = "after the installation, before you recreate the pods
 _POLICY: Final = (
     (f"the chart cannot set the mode; run 'cilia policy mode' {_AFTER_INSTALLING}", "policyEnforcementMode=default"),
     (f"denied traffic is dropped; run 'cilia policy audit on' {_AFTER_INSTALLING}", "policyAuditMode=false"),
-    ("policies do NOT protect the nodes", "hostFirewall.enabled=false"),
     ("Cilia enforces the NetworkPolicies that Cilium ignores", "k8sNetworkPolicy.enabled=true"),
     ("policies that turn off enableDefaultDeny no longer isolate pods", "enableNonDefaultDenyPolicies=true"),
     ("a node reaches its own pods without a rule that allows it", "allow-localhost=auto|always"),

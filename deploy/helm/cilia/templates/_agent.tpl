@@ -23,6 +23,21 @@
 {{- if eq (toString .Values.policyDenyResponse) "icmp" }}
   {{- $_ := set $own "policy_deny_response" "icmp" }}
 {{- end }}
+{{- if (.Values.hostFirewall).enabled }}
+  {{- $ports := .Values.ports }}
+  {{- $_ := set $own "host_firewall" true }}
+  {{- $_ := set $own "host_firewall_frontends" (.Values.hostFirewall.frontends | default false) }}
+  {{- /* 2379 and 2380 are the ports of Kubernetes' own etcd. */}}
+  {{- $_ := set $own "host_server_ports" (list $ports.nats $ports.natsRoutes $ports.issuer $ports.etcd $ports.etcdPeers 2379 2380) }}
+  {{- $_ := set $own "host_mesh_ports" (list $ports.mesh) }}
+  {{- with concat (.Values.apiServers | default list) (.Values.hostFirewall.servers | default list) }}
+    {{- $_ := set $own "host_servers" . }}
+  {{- end }}
+  {{- with .Values.hostFirewall.joinNetworks }}{{ $_ := set $own "host_join_networks" . }}{{ end }}
+  {{- range $name, $value := pick .Values.hostFirewall "adminNetworks" "sshPorts" }}
+    {{- $_ := set $own (printf "host_%s" (snakecase $name)) $value }}
+  {{- end }}
+{{- end }}
 {{- if .Values.endpointLockdownOnMapOverflow }}
   {{- $_ := set $own "endpoint_lockdown_on_policy_overflow" true }}
 {{- end }}

@@ -49,6 +49,12 @@
 {{- if eq (toString (.Values.envoy).httpNormalizePath) "false" }}
 {{- $_ := set $special "policy" (dict "http_normalize_path" false) }}
 {{- end }}
+{{- if (.Values.hostFirewall).enabled }}
+  {{- $_ := set $special "policy" (set (dig "policy" dict $special) "host_firewall" true) }}
+  {{- range $name, $value := pick .Values.hostFirewall "probationSeconds" "confirmation" }}
+    {{- $_ := set $special.policy (printf "host_%s" (snakecase $name)) $value }}
+  {{- end }}
+{{- end }}
 {{- if and .Values.services.hubble (dig "enabled" true .Values.services.hubble) }}
 {{- $_ := set $special "operator" (dict "expects_hubble" true) }}
 {{- end }}
