@@ -96,6 +96,8 @@ def outline_of(key: str, source: Value, *, has_previous: bool) -> Outline | None
             return None
         if is_for_nodes and kind == CCNP:  # leaving it out would open the nodes
             spec = outline_cilium(fields, path, outside, "nodeSelector")
+            if has_previous and not spec.knows_pods:
+                return None
         if (is_for_nodes and kind != CCNP) or not fields or not (spec.knows_pods or namespace):
             notes.append(f"{path} is left out (it has no valid selector of pods)")
         else:

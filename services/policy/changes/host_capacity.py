@@ -81,9 +81,9 @@ class HostAdmission:
         self.informer.resolver.dry_run_sizes(desired)  # gives new prefixes their identities
         engine = self.informer.resolver.current()
         number = version.pick_number(engine.hosts.versions)
-        engine.load([contents.build(number, version)])
+        engine.apply([contents.build(number, version)])
         size = sum(map(engine.size, {number, *engine.shared_sets_of(number)}))
-        engine.load([HostVersionPut(number)])
+        engine.apply([HostVersionPut(number)])
         return size
 
     def _find_overflow(self, desired: DesiredPolicies, needs: list[NodeForecast]) -> NodeForecast | None:

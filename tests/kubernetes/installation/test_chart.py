@@ -16,6 +16,7 @@ from laboratory.errors import CommandFailed
 from laboratory.kubernetes.apiserver import ApiServer
 from services.agent.config import Config
 from services.agent.security.dns.settings import DnsConfig
+from services.policy.config import Config as PolicyConfig
 from tests.kubernetes.installation.chart import Json, containers, environment, helm, render, values
 
 EVERYTHING = values(
@@ -93,6 +94,17 @@ def test_dns_helm_values_reach_the_agent(apiserver: ApiServer, given: Json | Non
     agent = next(each for name, _, each in containers(objects) if name == "agent/agent")
     assert load(Config, (), environment(agent, "a.example", "192.0.2.1")).dns == expected
     assert ("DaemonSet/cilia-dns" in objects) != expected.start_process
+
+
+def test_host_firewall_helm_values_reach_the_agent_and_the_policy_component(apiserver: ApiServer) -> None:
+    given = {"enabled": True, "confirmation": "manual", "sshPorts": [2222], "servers": ["ntp.example:123"]}
+    objects = render(apiserver, values(hostFirewall=given, envoy={"httpNormalizePath": False}))
+    found = {name: each for name, _, each in containers(objects)}
+    agent = load(Config, (), environment(found["agent/agent"], "a.example", "192.0.2.1"))
+    assert (agent.host_firewall, agent.host_ssh_ports, agent.host_servers[-1]) == (True, (2222,), "ntp.example:123")
+    assert {4222, 4225, 4379} < set(agent.host_server_ports)
+    policy = load(PolicyConfig, (), environment(found["policy/policy"], "a.example", "192.0.2.1"))
+    assert (policy.host_firewall, policy.host_confirmation, policy.http_normalize_path) == (True, "manual", False)
 
 
 def test_http_path_normalisation_helm_value_reaches_only_policy_component(apiserver: ApiServer) -> None:

@@ -11,6 +11,7 @@ from tests.kubernetes.installation.chart import containers, environment, render,
 from tests.kubernetes.installation.test_chart import EVERYTHING
 
 OVERRIDES = values(
+    hostFirewall={"enabled": True},
     envoy={"httpNormalizePath": False},
     settings={"service_algorithm": "maglev", "concurrency": 5},
     services={

@@ -52,7 +52,7 @@ SCHEMA_ONLY = {
 """Cilium's agent takes them, only its schema doesn't; they are harmless and clear."""
 NUMBERS = {"port/number": 'a port may be 80 or "80", as in a NetworkPolicy'}
 BEHIND_FLAGS = {
-    "unit:TestL7RulesWithNodeSelector#2": "node selectors aren't enforced at all yet",
+    "unit:TestL7RulesWithNodeSelector#2": "HTTP rules for nodes count as not enforced, and allow nothing",
     "peers/ingress/fromNodes": "nodes with labels always have identities by which they are selected",
     "port/proto-igmp": "Cilium accepts it if extended protocols are enabled",
 }
