@@ -230,6 +230,8 @@ def _look_up(own: Entries, any_peer: Entries, covering: Sequence[Match]) -> Outc
     entry = any_peer[wildcard]
     if exact and (own[exact].precedence, covering.index(wildcard)) >= (entry.precedence, covering.index(exact)):
         return Outcome(own[exact])
+    if not entry.deny:  # a default allow may have AUDITED_DEFAULT, which with tier bits always denies
+        return Outcome(replace(entry, precedence=ALLOW))
     is_default = entry.precedence == AUDITED_DEFAULT and entry.audit and not wildcard.protocol
     return Outcome(entry, TierBits.UNMARKED if is_default else 0)
 
