@@ -35,6 +35,7 @@ from tests.bpf.agreement.campaign import Comparison, Difference
 from tests.bpf.agreement.draw import NOBODY, OUTSIDERS, STRANGER
 from tests.bpf.agreement.features import WEB_PORTS, ZONE, draw_change, draw_mixture
 from tests.bpf.agreement.kernel import PODS, SIZES, Kernel, TunnelKernel, build
+from tests.property.tier_model import add_tiers
 
 FLOWS_PER_CLUSTER = 150
 ENVOY_MAC, OWN_NETNS = bytes.fromhex("02dd00000002"), 0xFFFF_FFFF
@@ -58,21 +59,23 @@ def _open_node(encrypts):
         yield kernel, caches, ring
 
 
-def run_mixtures(seeds, *, encrypts):
+def run_mixtures(seeds, *, encrypts, has_tiers=False):
     """Compare in one cluster for each seed. Return the outcomes, or raise Difference."""
     outcomes = Counter()
     with _open_node(encrypts) as (kernel, caches, ring):
         for seed in seeds:
             caches.sweep(caches.pods())
             caches.release_unused(time.monotonic())
-            outcomes.update(Mixture(kernel, seed, encrypts).play(ring))
+            outcomes.update(Mixture(kernel, seed, encrypts, has_tiers).play(ring))
     return outcomes
 
 
 class Mixture(Comparison):
-    def __init__(self, kernel, seed, encrypts):
+    def __init__(self, kernel, seed, encrypts, has_tiers):
         self._pick, self._encrypts = Random(seed), encrypts
-        super().__init__(kernel, build_cluster(draw_mixture(self._pick)), f"mixture {seed}, {encrypts=}")
+        drawn = draw_mixture(self._pick)
+        world = build_cluster(add_tiers(self._pick, drawn) if has_tiers else drawn)
+        super().__init__(kernel, world, f"mixture {seed}, {encrypts=}, {has_tiers=}")
         self._parties = [each for each in self._parties if each.address not in (*NOBODY, STRANGER)]
         self._resolver = self._outsider(self._pick.choice(OUTSIDERS))
         self._audited = {self._pick.choice(PODS).address}
