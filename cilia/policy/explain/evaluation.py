@@ -158,7 +158,13 @@ class Evaluator:
             self._steps[key] = matching_steps(rules, subject.peer, peer.peer, packet, egress=egress)
         if not (matching := self._steps[key]) and all(rule.egress != egress for _, rule in rules):
             return NO_TIERS
-        return walk_tiers(matching, lambda patterns: self._has_name(patterns, subject, peer, packet))
+        if (
+            packet.query
+            and peer.names
+            and self.evaluate_side(subject, replace(peer, names=()), packet, egress=egress).allowed
+        ):
+            peer = replace(peer, names=())  # the inspection of a query ignores the names of its server
+        return walk_tiers(matching, lambda patterns: self._has_name(patterns, subject, peer, packet.connection))
 
     def _evaluate_audited(
         self, tiers: TierOutcomes, subject: FlowEnd, peer: FlowEnd, packet: Packet, *, egress: bool

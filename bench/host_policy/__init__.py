@@ -1,0 +1,1 @@
+"""Benchmarks of policy for administrators: the host firewall, and tiers."""
