@@ -82,6 +82,11 @@ class Bus:
         """Why the connection is down; empty if it is up."""
         return "" if self.connected else self._with_causes("not connected to NATS")
 
+    @property
+    def announced_servers(self) -> list[str]:
+        """The members of the NATS cluster that the last server announced, as ``host:port``."""
+        return self._client.announced_servers()
+
     def _with_causes(self, text: str) -> str:
         return f"{text}: {self._client.causes}" if self._client.causes else text
 

@@ -50,6 +50,10 @@ class DiscoveringLink(Link):
         self._pending_data_size = 0
         self._abort()
 
+    def announced_servers(self) -> list[str]:
+        """Return the servers that the last server announced, as ``host:port``."""
+        return self._announced
+
     def _setup_server_pool(self, connect_url: object) -> None:
         self._server_pool = [Srv(urlparse(""))]
 

@@ -49,6 +49,10 @@ class Link(Client):  # type: ignore[misc]
         """Why the attempts since the last connection have failed; empty if none has."""
         return "; ".join(sorted(set(self._causes.values())))
 
+    def announced_servers(self) -> list[str]:
+        """Return the servers that the client has learnt from other servers, as ``host:port``."""
+        return [each.uri.netloc.rpartition("@")[2] for each in self._server_pool if each.discovered]
+
     def _record_failure(self, cause: str) -> None:
         attempt = self._address, bool(self.options["tls_handshake_first"])
         self._causes[attempt] = f"{self._address}: {cause}" if self._address else cause

@@ -66,6 +66,12 @@ class Link(Descriptor):
         return cls(check_errno(fd, f"attach {program.name} at {hook.name} of {target}"))
 
     @classmethod
+    def attach_after(cls, program: Program, hook: AttachType, ifindex: int, program_id: int) -> Self:
+        """Attach a program directly behind another one at a TCX hook; raises KernelError."""
+        fd = lib.cilia_link_create_after(program.fileno(), ifindex, int(hook), program_id)
+        return cls(check_errno(fd, f"attach {program.name} at {hook.name} of {ifindex}"))
+
+    @classmethod
     def open_pinned(cls, path: Path) -> Self:
         """Open the link pinned at ``path``; raises NotPinned."""
         return cls(get_pinned(path))

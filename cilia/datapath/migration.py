@@ -20,6 +20,7 @@ Pins are moved in name order, so the index moves directly after the entries.
 
 import logging
 import shutil
+from collections.abc import Collection
 from contextlib import ExitStack
 from pathlib import Path
 from typing import Final
@@ -89,8 +90,12 @@ class Migration:
         if self._transfers:
             (self._pins / NEXT_PINS_DIR).rename(self._pins / COMMIT_MARKER)
 
-    def finish(self) -> None:
-        """Copy the latest changes, move the pins, and unpin maps that the object no longer has."""
+    def finish(self, kept: Collection[str] = ()) -> None:
+        """Copy the latest changes, move the pins, and unpin maps that the object no longer has.
+
+        Args:
+            kept: Maps of other objects, which stay pinned.
+        """
         for transfer in self._transfers:
             transfer.catch_up()
         for name in sorted(self._objects.remade):
@@ -98,7 +103,7 @@ class Migration:
         if self._transfers:
             (self._pins / COMMIT_MARKER).rmdir()
         for pin in self._pins.glob(f"{MAP_PREFIX}*"):
-            if pin.name not in self._objects.maps:
+            if pin.name not in self._objects.maps and pin.name not in kept:
                 pin.unlink()
         self.close()
 

@@ -42,6 +42,8 @@ PRIORITY: Final = 1
 INFO: Final = PRIORITY << 16 | socket.htons(ETH_P_ALL)
 HANDLE: Final = 0xC111A
 """Handle of Cilia's filters. It is distinctive, so that other filters are not replaced."""
+HOST_HANDLE: Final = HANDLE + 1
+"""Handle of the host firewall's filters."""
 
 
 class Filter(NamedTuple):
@@ -59,6 +61,11 @@ class Filter(NamedTuple):
         """Whether the filter has the kind, priority, protocol and handle of Cilia's filters."""
         return (self.kind, self.info, self.handle) == ("bpf", INFO, HANDLE)
 
+    @property
+    def is_host_firewall(self) -> bool:
+        """Whether the filter has the kind, priority, protocol and handle of the host firewall's."""
+        return (self.kind, self.handle) == ("bpf", HOST_HANDLE) and self.info in _HOST_INFO.values()
+
     def __str__(self) -> str:
         return f"a {self.kind} filter of priority {self.info >> 16} with program {self.program_id}"
 
@@ -68,6 +75,10 @@ class Side(IntEnum):
 
     INGRESS = 0xFFFF_FFF2
     EGRESS = 0xFFFF_FFF3
+
+
+_HOST_INFO: Final = {Side.INGRESS: INFO + (1 << 16), Side.EGRESS: INFO}
+"""No priority precedes that of the main filters, but within a priority the newest runs first."""
 
 
 class TcBlocks(NamedTuple):
@@ -112,16 +123,27 @@ class TrafficControl:
         Raises:
             OSError: ENOENT or EINVAL if no device is bound to the block.
         """
-        self._replace_filter(TCM_IFINDEX_MAGIC_BLOCK, block, program_fd, name)
+        self._replace_filter(_tcmsg(TCM_IFINDEX_MAGIC_BLOCK, HANDLE, block, INFO), program_fd, name)
 
     def replace_filter(self, ifindex: int, side: Side, program_fd: int, name: str) -> None:
         """Set the direct-action program on one hook of a device that has no shared block."""
-        self._replace_filter(ifindex, side, program_fd, name)
+        self._replace_filter(_tcmsg(ifindex, HANDLE, side, INFO), program_fd, name)
 
     def delete_filter(self, ifindex: int, side: Side) -> None:
         """Delete Cilia's filter from one hook of a device, if it exists. Other filters stay."""
+        self._delete_filter(_tcmsg(ifindex, HANDLE, side, INFO))
+
+    def replace_host_filter(self, ifindex: int, parent: int, side: Side, program_fd: int, name: str) -> None:
+        """Set the host firewall's program. :meth:`list_filters` explains the first arguments."""
+        self._replace_filter(_tcmsg(ifindex, HOST_HANDLE, parent, _HOST_INFO[side]), program_fd, name)
+
+    def delete_host_filter(self, ifindex: int, parent: int, side: Side) -> None:
+        """Delete the host firewall's filter from a hook or a block, if it exists."""
+        self._delete_filter(_tcmsg(ifindex, HOST_HANDLE, parent, _HOST_INFO[side]))
+
+    def _delete_filter(self, message: bytes) -> None:
         try:
-            self._netlink.call(RTM_DELTFILTER, 0, _tcmsg(ifindex, HANDLE, side, INFO) + attribute(TCA_KIND, b"bpf\0"))
+            self._netlink.call(RTM_DELTFILTER, 0, message + attribute(TCA_KIND, b"bpf\0"))
         except OSError as error:
             if error.errno not in (errno.ENOENT, errno.EINVAL, errno.ENODEV):
                 raise
@@ -144,13 +166,18 @@ class TrafficControl:
 
     def block_filters(self, block: int) -> list[Filter]:
         """Return all filters of a block."""
-        return self._list_filters(TCM_IFINDEX_MAGIC_BLOCK, block)
+        return self.list_filters(TCM_IFINDEX_MAGIC_BLOCK, block)
 
     def filter_program(self, ifindex: int, side: Side) -> int:
         """Return the ID of the program in Cilia's filter on one hook of a device; 0: none."""
-        return next((each.program_id for each in self._list_filters(ifindex, side) if each.is_cilia), 0)
+        return next((each.program_id for each in self.list_filters(ifindex, side) if each.is_cilia), 0)
 
-    def _list_filters(self, ifindex: int, parent: int) -> list[Filter]:
+    def list_filters(self, ifindex: int, parent: int) -> list[Filter]:
+        """Return filters in the order in which they run.
+
+        Args:
+            parent: A side of the device, or a block if ``ifindex`` is TCM_IFINDEX_MAGIC_BLOCK.
+        """
         found = []
         for payload in self._netlink.dump(RTM_GETTFILTER, _tcmsg(ifindex, 0, parent, 0)):
             _, _, handle, _, info = TCMSG.unpack_from(payload)
@@ -167,11 +194,10 @@ class TrafficControl:
         with suppress(FileNotFoundError):
             self._netlink.call(RTM_DELTFILTER, 0, message + attribute(TCA_KIND, found.kind.encode() + b"\0"))
 
-    def _replace_filter(self, ifindex: int, parent: int, program_fd: int, name: str) -> None:
+    def _replace_filter(self, message: bytes, program_fd: int, name: str) -> None:
         options = attribute(TCA_BPF_FD, struct.pack("=I", program_fd))
         options += attribute(TCA_BPF_NAME, name.encode() + b"\0")
         options += attribute(TCA_BPF_FLAGS, struct.pack("=I", TCA_BPF_FLAG_ACT_DIRECT))
-        message = _tcmsg(ifindex, HANDLE, parent, INFO)
         message += attribute(TCA_KIND, b"bpf\0") + attribute(TCA_OPTIONS, options)
         self._netlink.call(RTM_NEWTFILTER, NLM_F_CREATE | NLM_F_REPLACE, message)
 

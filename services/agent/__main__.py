@@ -63,6 +63,7 @@ from services.agent.security.dns.subsystem import DnsSubsystem
 from services.agent.security.encryption.datapath import Datapath
 from services.agent.security.encryption.subsystem import EncryptionSubsystem
 from services.agent.security.enrolment import EnrolmentSubsystem
+from services.agent.security.host_firewall.disabled import DisabledHostFirewall
 from services.agent.security.policy.subsystem import PolicySubsystem
 from services.agent.security.proxy.subsystem import ProxySubsystem
 from services.agent.state.lock import lock_node
@@ -141,13 +142,14 @@ async def open_subsystems(
     add(AbsentNodeSubsystem(node, ipcache, policy.reconciler, endpoints))
     add(RejoiningSubsystem(node, ipcache, endpoints))
     add(CheckSubsystem(config, node, lb.directory, events.log))
-    add(DnsSubsystem(kernel, pods, conntrack.gc))
+    add(DnsSubsystem(kernel, pods, conntrack.gc, host=config.ipv4 if config.host_firewall else ""))
     add(DnsProcessSubsystem(config, kernel, policy.reconciler))
     proxy = add(ProxySubsystem(config, kernel, bus, policy.reconciler, endpoints))
     proxy.awaiting_secrets.subscribe(gateways.await_secrets)
     add(FqdnSubsystem(config.node, kernel.objects, pods))
     for feature in chain(_open_announcers(config, kernel, bus, lb, events), _open_hubble(config, flows, events)):
         add(feature)
+    add(_open_host_firewall(config, kernel, node, added))
     add(EnrolmentSubsystem(config))
     add(open_names(config, node, lb, endpoints))
     add(MultihomingSubsystem(pods, endpoints.lifecycle.record_interface, kernel.links.run))
@@ -174,6 +176,22 @@ def _open_announcers(
     lb.checking_change.subscribe(announced.check_change)
     yield AnnouncerSubsystem(config.cluster, kernel, announced, lb.directory, events.log)
     yield BgpSubsystem(config, kernel, announced, lb)
+
+
+def _open_host_firewall(config: Config, kernel: Kernel, node: NodeSubsystem, opened: list[Subsystem]) -> Subsystem:
+    """Open the host firewall, which guards the flows of most other subsystems."""
+    if not config.host_firewall:
+        return DisabledHostFirewall(config, node.bus)
+    from services.agent.security.host_firewall.subsystem import HostFirewallSubsystem
+
+    def find(kind: type[R]) -> R:
+        return next(each for each in opened if isinstance(each, kind))
+
+    policy, ipcache, host = find(PolicySubsystem), find(IpcacheSubsystem), find(HostSubsystem)
+    firewall = HostFirewallSubsystem(config, kernel, node, policy, ipcache, host, find(EventSubsystem).log)
+    firewall.guard_peers(find(BalancerSubsystem).directory, find(MeshSubsystem), find(BgpSubsystem))
+    find(FlowSubsystem).follow_host(firewall.reconciler.enforced)
+    return firewall
 
 
 def _open_hubble(config: Config, flows: FlowSubsystem, events: EventSubsystem) -> Iterator[Subsystem]:

@@ -32,6 +32,7 @@ from services.agent.config import Config
 from services.agent.datapath.loader.attachments import drop_all_links, drop_filters
 from services.agent.datapath.loader.devices import HOST, VXLAN
 from services.agent.datapath.loader.encryption import PLAN_FILE
+from services.agent.datapath.loader.host_hooks import OFF_FILE, drop_host_hooks
 from services.agent.datapath.loader.socket_hooks import OWN_MAPS
 from services.agent.datapath.netlink.worker import open_worker
 from services.agent.lb.bgp.speaker import remove_bgp
@@ -49,6 +50,7 @@ from services.agent.pods.workloads.machine import MACHINE_FILE
 from services.agent.security.encryption.coverage import COVERAGE_FILE
 from services.agent.security.encryption.reverse_path import restore_filters
 from services.agent.security.encryption.routing import remove_routing
+from services.agent.security.host_firewall.disabled import FIREWALL_FILE
 from services.agent.security.wireguard.kernel import KernelDriver
 from services.agent.state.lock import lock_node
 from services.agent.state.owner import owner_file, read_owner
@@ -109,6 +111,7 @@ def _tear_down(config: Config) -> None:
     _remove_devices(*links)  # first, because pods would send in clear text without the programs
     drop_all_links(Path(config.pin_directory))
     with TrafficControl() as control:
+        drop_host_hooks(Path(config.pin_directory), control)
         drop_filters(control)
     _remove_routes()
     _remove_devices(HEALTH_DEVICE, *DEVICES)
@@ -118,7 +121,7 @@ def _tear_down(config: Config) -> None:
         with suppress(NetlinkError):  # its process may be deleting the link too
             _remove_devices(device)
     shutil.rmtree(endpoints, ignore_errors=True)
-    for name in (RELEASES_FILE, OWNERS_FILE, CHECKPOINT_FILE, SOURCES_FILE, BASELINE_FILE):
+    for name in (RELEASES_FILE, OWNERS_FILE, CHECKPOINT_FILE, SOURCES_FILE, BASELINE_FILE, FIREWALL_FILE, OFF_FILE):
         endpoints.with_name(name).unlink(missing_ok=True)
     log.info("removed Cilia from the node", extra={"pods": len(links)})
 

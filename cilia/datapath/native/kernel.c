@@ -14,6 +14,7 @@
 #define LINK_TYPE_XDP 6
 #define LINK_TYPE_TCX 11 /* Linux 6.6; not in the headers of 6.1 */
 #define ATTACH_TCX_INGRESS 46
+#define ATTACH_AFTER_ID (1 << 4 | 1 << 5) /* BPF_F_AFTER | BPF_F_ID */
 
 int cilia_map_info(int fd, struct cilia_map_info *out)
 {
@@ -57,6 +58,14 @@ int cilia_link_create(int program, int target, int attach_type, uint32_t flags)
 	LIBBPF_OPTS(bpf_link_create_opts, options, .flags = flags);
 
 	return bpf_link_create(program, target, (enum bpf_attach_type)attach_type, &options);
+}
+
+int cilia_link_create_after(int program, int ifindex, int attach_type, uint32_t program_id)
+{
+	/* libbpf 1.1 lacks tcx.relative_id, which shares its place in bpf_attr with this field. */
+	LIBBPF_OPTS(bpf_link_create_opts, options, .flags = ATTACH_AFTER_ID, .target_btf_id = program_id);
+
+	return bpf_link_create(program, ifindex, (enum bpf_attach_type)attach_type, &options);
 }
 
 int cilia_link_info(int fd, struct cilia_link_info *out)

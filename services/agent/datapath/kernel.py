@@ -22,6 +22,7 @@ from services.agent.datapath.loader.datapath import disabled_protections
 from services.agent.datapath.loader.devices import NET, NodeDevices, ensure_devices
 from services.agent.datapath.loader.drift import ProgramDrift
 from services.agent.datapath.loader.encryption import DatapathEncryption, read_plan
+from services.agent.datapath.loader.host_hooks import HostHooks
 from services.agent.datapath.loader.host_watch import HostWatch
 from services.agent.datapath.loader.program_watch import ProgramWatch
 from services.agent.datapath.loader.programs import Programs
@@ -102,6 +103,19 @@ class Kernel(Subsystem):
     async def attach_socket_hooks(self) -> None:
         """Enable socket-level load balancing. A failure is reported in the status."""
         await self.links.run(self._programs.attach_socket_hooks)
+
+    @property
+    def host_hooks(self) -> HostHooks:
+        """The host firewall's programs. Only the thread ``links`` may call their methods."""
+        return self._programs.host_hooks
+
+    async def set_host_hooks(self, *, is_wanted: bool) -> None:
+        """Attach or detach the host firewall's programs."""
+        await self.links.run(self._programs.set_host_hooks, is_wanted=is_wanted)
+
+    async def repair_host_hooks(self) -> None:
+        """Attach the host firewall to new devices, if it is in use."""
+        await self.links.run(self._programs.repair_host_hooks)
 
     async def socket_peers(self) -> set[bytes]:
         """Return the addresses that the node's own sockets are connected to."""

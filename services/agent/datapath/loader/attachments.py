@@ -26,6 +26,8 @@ log = logging.getLogger(__name__)
 INSPECT_DNS: Final = "inspect_dns"
 LINK: Final = "link_"
 """Prefix of the names of links' pins."""
+HOST_LINK: Final = f"{LINK}host_"
+"""Prefix of the host firewall's links, which :mod:`.host_hooks` manages."""
 SOCKET_LINKS, XDP_LINKS = "links_sockets", "links_xdp"
 """Subdirectories of the pin directory for the links of the socket and XDP programs."""
 NO_TCX: Final = (errno.EINVAL, errno.EOPNOTSUPP)
@@ -94,7 +96,7 @@ def attach_all(objects: LoadedObject, pins: Path, points: Sequence[AttachPoint],
         except OSError as error:
             if error.errno != errno.ENODEV:
                 raise
-    drop_links(pins, {point.pin for point in points})
+    drop_links(pins, {point.pin for point in points} | {pin.name for pin in pins.glob(f"{HOST_LINK}*")})
     if with_filters:
         log.info("this kernel has no TCX; attaching to the node's devices with clsact filters")
         drop_filters(control, {(point.ifindex, point.side) for point in with_filters})
@@ -112,10 +114,15 @@ def _pin_dns_inspector(objects: LoadedObject, pins: Path) -> None:
 def drop_links(pins: Path, wanted: Iterable[str] = ()) -> None:
     """Detach the programs of pinned links that aren't wanted."""
     for pin in unwanted_pins((each.name for each in pins.glob(f"{LINK}*")), wanted):
-        with Link.open_pinned(pins / pin) as link:
-            link.detach()  # unpinning alone would detach it only after a delay
-        (pins / pin).unlink()
+        drop_link(pins / pin)
         log.info("detached a BPF program from a device that no longer needs it", extra={"link": pin})
+
+
+def drop_link(pin: Path) -> None:
+    """Detach the program of a pinned link."""
+    with Link.open_pinned(pin) as link:
+        link.detach()  # unpinning alone would detach it only after a delay
+    pin.unlink()
 
 
 def drop_all_links(pins: Path) -> None:

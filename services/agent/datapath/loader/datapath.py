@@ -29,6 +29,7 @@ from services.agent.lb.balancer.settings import Dispatch, SocketScope
 from services.agent.security.dns.settings import DnsDenial
 
 BPF_OBJECT: Final = OBJECTS_DIR / "cilia.o"
+HOST_OBJECT: Final = "host.o"
 DENIAL_RCODES: Final = {DnsDenial.NXDOMAIN: 3, DnsDenial.REFUSED: 5}
 PODS_SHARING_NAT: Final = 8
 """Minimum number of pods needed to fill the NAT map. It caps each pod's quota."""
@@ -58,7 +59,7 @@ def install_datapath(config: Config, devices: NodeDevices, attach: Callable[[Loa
             ports.set_range(*masquerade_ports(*ephemeral_ports()))
         migration.commit()
         attach(objects)
-        migration.finish()
+        migration.finish(read_map_names(OBJECTS_DIR / HOST_OBJECT) if config.host_firewall else ())
     except BaseException:
         objects.close()
         raise
@@ -162,6 +163,7 @@ def config_variables(
 def _policy_variables(config: Config) -> dict[str, int]:
     rate = config.policy_deny_response_limit if config.policy_deny_response is DenyResponse.ICMP else 0
     variables = {"deny_response_rate": rate, "has_host_firewall": config.host_firewall}
+    variables["filters_frontends"] = config.host_firewall and config.host_firewall_frontends
     return {name: value for name, value in variables.items() if value}  # object_file may lack them
 
 

@@ -29,6 +29,7 @@ from services.agent.datapath.loader.auxiliary import AuxiliaryBpfObject
 from services.agent.datapath.loader.datapath import install_datapath, load_datapath, needs_reload
 from services.agent.datapath.loader.device_map import updating_devices
 from services.agent.datapath.loader.devices import NodeDevices
+from services.agent.datapath.loader.host_hooks import HostHooks
 from services.agent.datapath.loader.socket_hooks import SocketHooks
 from services.agent.datapath.loader.xdp_hooks import XdpHooks
 from services.agent.datapath.netlink.queries import has_device
@@ -53,6 +54,7 @@ class Programs:
         """The kernel has TCX, so programs are held by pinned links."""
         self._sockets, self._xdp = SocketHooks(config, devices), XdpHooks(config, devices)
         self.companions: Sequence[AuxiliaryBpfObject] = (self._sockets, self._xdp)
+        self.host_hooks = HostHooks(self._pins, blocks)
 
     def install(self) -> LoadedObject:
         """Load the programs with the pinned maps, and attach them in place of the previous ones.
@@ -63,6 +65,8 @@ class Programs:
         drop_pod_links(self._pins)
         objects = install_datapath(self._config, self._devices, self._switch_programs)
         self._maps = objects.maps
+        self.host_hooks.adopt(self._config, objects)
+        self.repair_host_hooks()
         for companion in self.companions:
             companion.install(self._config)
         return objects
@@ -71,6 +75,21 @@ class Programs:
         """Enable socket-level load balancing. Called when the first Service exists."""
         self._pin_maps()
         self._sockets.enable()
+
+    def set_host_hooks(self, *, is_wanted: bool) -> None:
+        """Attach or detach the host firewall. A failure to attach is in ``host_hooks.error``."""
+        if is_wanted:
+            self.host_hooks.is_wanted = True
+            self.repair_host_hooks()
+        elif self.host_hooks.is_wanted:
+            self.host_hooks.detach()
+
+    def repair_host_hooks(self) -> list[str]:
+        """Attach the host firewall wherever it is missing, and describe the external changes."""
+        if not self.host_hooks.is_wanted:
+            return []
+        self._pin_maps()
+        return self.host_hooks.repair(self._config, self._devices, has_links=self._has_links)
 
     def reconfigure(self, config: Config) -> None:
         """Reload the programs with new settings, keeping the maps.
@@ -81,6 +100,7 @@ class Programs:
         self._reload(config)
         self._xdp.install(config)
         self._config = config
+        self.repair_host_hooks()
 
     def set_devices(self, devices: NodeDevices) -> None:
         """Attach to the host's current devices, and detach from the others.
@@ -99,10 +119,12 @@ class Programs:
         except BaseException:
             self._devices, self._points = before
             raise
+        self.repair_host_hooks()
         self._xdp.set_devices(devices, reloads=reloads)
 
     def close(self) -> None:
         """Close the programs that were loaded after the start; they stay attached."""
+        self.host_hooks.close()
         if self._reloaded is not None:
             self._reloaded.close()
 
@@ -124,7 +146,7 @@ class Programs:
         if missing and self._attached:
             self._attach(self._attached)
         detached = [fault for companion in self.companions for fault in companion.repair()]
-        return [*unbound, *foreign, *missing, *unpinned, *detached]
+        return [*unbound, *foreign, *missing, *unpinned, *detached, *self.repair_host_hooks()]
 
     def _switch_programs(self, objects: LoadedObject) -> None:
         if objects.remade:
@@ -145,7 +167,7 @@ class Programs:
 
     def _pin_maps(self) -> list[str]:
         """Restore the missing pins of the current maps, and describe them."""
-        maps = {**self._sockets.maps, **self._maps}
+        maps = {**self._sockets.maps, **self.host_hooks.loaded_maps, **self._maps}
         unpinned = [name for name in maps if not (self._pins / name).exists()]
         for name in unpinned:
             self._pins.mkdir(parents=True, exist_ok=True)
@@ -187,12 +209,17 @@ class Programs:
     def _remove_third_party_filters(self, control: TrafficControl) -> Iterator[str]:
         for block, _ in self._tc_block_programs():
             for each in third_party_filters(control.block_filters(block)):
+                if each.is_host_firewall and self.host_hooks.is_wanted:
+                    continue
                 control.delete_block_filter(block, each)
                 yield f"tc block {block} had {each}, which Cilia did not install"
 
     def _missing_filters(self, filters: Mapping[str, Sequence[Filter]]) -> Iterator[str]:
         for block, program in self._tc_block_programs():
-            found, wanted = [each.program_id for each in filters[program]], [self._ids[program]]
+            found, wanted = (
+                [each.program_id for each in filters[program] if not each.is_host_firewall],
+                [self._ids[program]],
+            )
             if found != wanted:
                 yield f"tc block {block} had the programs {found}, not {wanted} ({program})"
 

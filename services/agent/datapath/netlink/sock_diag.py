@@ -16,11 +16,14 @@ NESTED: Final = 0x8000
 REQ_BYTECODE, REQ_STORAGES, REQ_MAP_FD = 1, 2 | NESTED, 1
 STORAGES, STORAGE, STORAGE_VALUE = 20 | NESTED, 1 | NESTED, 3
 BC_JMP, BC_D_COND = 1, 8
+ESTABLISHED, CLOSED, LISTENING = 1, 7, 10
+"""States of sockets. A UDP socket that is not connected is CLOSED."""
 OPEN_STATES: Final = sum(1 << state for state in (1, 2, 4, 5, 8, 9, 11))
 """States ESTABLISHED, SYN_SENT, FIN_WAIT1 and 2, CLOSE_WAIT, LAST_ACK and CLOSING."""
 REQUEST: Final = struct.Struct("=BB2xI48s")
 RESPONSE: Final = struct.Struct("=4x48s20x")
 PEER: Final = struct.Struct("=24x16s")
+ENDS: Final = struct.Struct("!4xHH16s16s")
 COOKIE: Final = struct.Struct("=40xII")
 OPERATION: Final = struct.Struct("=BBH")
 HOST_CONDITION: Final = struct.Struct("=BB2xi")
@@ -73,6 +76,15 @@ class SockDiag(RtNetlink):
             for response in self.dump(SOCK_DIAG_BY_FAMILY, REQUEST.pack(family, protocol, OPEN_STATES, b"")):
                 (address,) = PEER.unpack_from(response)
                 yield address if family == AF_INET6 else IPV4_MAPPED + address[:4]
+
+    def ends(self, protocol: int, state: int, port: int = 0) -> Iterator[tuple[Peer, Peer]]:
+        """Yield the local and the remote end of the sockets in a state, at a local port or any."""
+        for family in (AF_INET, AF_INET6):
+            request = REQUEST.pack(family, protocol, 1 << state, port.to_bytes(2))
+            for response in self.dump(SOCK_DIAG_BY_FAMILY, request):
+                local_port, remote_port, *addresses = ENDS.unpack_from(response)
+                local, remote = (each if family == AF_INET6 else IPV4_MAPPED + each[:4] for each in addresses)
+                yield (local, local_port), (remote, remote_port)
 
     def destroy(self, sockets: Iterable[ConnectedSocket]) -> int:
         """Abort sockets with ECONNABORTED, and return how many still existed.

@@ -11,7 +11,7 @@ from typing import Final
 
 from cilia.bird.config import Session
 from cilia.bird.control import CommandRefused
-from cilia.concurrency.notify import Broadcast, Wakeup, finishes_within
+from cilia.concurrency.notify import Broadcast, Signal, Wakeup, finishes_within
 from cilia.contracts.announcements import Announcements, Peering
 from cilia.contracts.bgp import AGENT_BGP_PEERS, AGENT_BGP_ROUTES, ESTABLISHED, BgpPeers, Passwords
 from cilia.diagnostics.metrics import Metrics
@@ -70,6 +70,8 @@ class BgpSubsystem(Subsystem):
         """The peerings and exports that had been loaded when the speaker last responded."""
         self._due, self._sessions_changed = Wakeup(), Wakeup()
         self._reconciled = Broadcast()
+        self.sessions_resolved = Signal[list[Session]]()
+        """Emitted with all sessions, before the speaker gets them."""
         self._poll_at = self._passwords_at = self._refresh_at = -math.inf
         self._drained_at = -math.inf  # an agent that starts on a drained node does not warn again
         self._can_hand_over: bool | None = None
@@ -260,6 +262,7 @@ class BgpSubsystem(Subsystem):
         if (sessions := {each: self._resolve_session(each, host) for each in row.peerings}) != self._monitor.sessions:
             self._monitor.sessions = sessions
             self._sessions_changed.set()
+        self.sessions_resolved.emit([each for each in sessions.values() if not isinstance(each, str)])
 
     def _resolve_session(self, peering: Peering, host: Host) -> Session | str:
         own = tuple(filter(None, (self._config.ipv4, self._config.ipv6)))

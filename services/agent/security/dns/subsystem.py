@@ -7,16 +7,17 @@ import logging
 import time
 from collections.abc import Iterable
 from functools import partial
+from itertools import chain
 from typing import Final
 
 from cilia.abi import maps
-from cilia.abi.enums import DnsOutcome
+from cilia.abi.enums import DnsOutcome, HostConstant
 from cilia.datapath.dns_cache import DnsCaches
 from cilia.datapath.errors import DatapathError
 from cilia.diagnostics.metrics import Metrics, Series
 from cilia.diagnostics.recent import RECENT_SECONDS
 from cilia.process.lifecycle import Loop
-from services.agent.base.address import pack_ip
+from services.agent.base.address import pack_ip, parse_packed
 from services.agent.datapath.conntrack.gc import BATCH_SIZE, SLEEP_SECONDS, ConntrackGc
 from services.agent.datapath.kernel import Kernel
 from services.agent.pods.endpoint.store import Pod
@@ -33,14 +34,15 @@ class DnsSubsystem(Subsystem):
 
     Args:
         pods: The node's current pods.
+        host: The node's address if it has a host firewall, and so a cache of its own.
     """
 
-    def __init__(self, kernel: Kernel, pods: Iterable[Pod], conntrack: ConntrackGc) -> None:
+    def __init__(self, kernel: Kernel, pods: Iterable[Pod], conntrack: ConntrackGc, *, host: str = "") -> None:
         conntrack.swept.subscribe(self._keep_names)
         self._caches = self.own(DnsCaches(kernel.objects))
         self._counters = self.own(kernel.objects.per_cpu_map(maps.DNS_METRICS))
         self._in_thread = kernel.readers.run
-        self._pods = pods
+        self._pods, self._host, self._kernel = pods, host, kernel
         self._sets: dict[str, int] = {}
         self._swept = self._activity_counts()
         self._unstored = 0
@@ -58,6 +60,7 @@ class DnsSubsystem(Subsystem):
     async def sweep(self) -> None:
         """Delete the caches of deleted pods, and count the rest if there were lookups."""
         gone = self._caches.pods().difference(pod.ifindex for pod in self._pods)
+        gone -= {HostConstant.DNS_IFINDEX} if self._host else set()
         before, self._swept = self._swept, self._activity_counts()
         self._unstored = self._swept[1] - before[1]
         if gone or before != self._swept or not self._sets:
@@ -68,12 +71,15 @@ class DnsSubsystem(Subsystem):
         try:
             cached = self._caches.pods()
             clients = {pack_ip(address) for pod in self._pods if pod.ifindex in cached for address in pod.address_ints}
+            if self._host and HostConstant.DNS_IFINDEX in cached:
+                clients.add(host := parse_packed(self._host))
+                flows = chain(flows, [(host, peer) for peer in await self._kernel.socket_peers()])
             for done, (pod, peer) in enumerate((each for each in flows if each[0] in clients), 1):
                 self._caches.keep(pod, peer)
                 if not done % BATCH_SIZE:
                     await asyncio.sleep(SLEEP_SECONDS)
             self._caches.release_unused(started)
-        except DatapathError as error:
+        except (DatapathError, OSError) as error:
             log.warning("failed to find the DNS names that are in use, will retry: %s", error)
 
     def _read_counter(self, outcome: DnsOutcome) -> int:

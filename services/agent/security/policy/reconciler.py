@@ -28,6 +28,7 @@ from msgspec.structs import replace
 
 from cilia.concurrency.notify import AsyncSignal, Broadcast, Signal, Wakeup, finishes_within
 from cilia.contracts.agent import RuleNeeds
+from cilia.contracts.host_policy import is_host_version
 from cilia.contracts.ids import Identity, Revision
 from cilia.contracts.shared_sets import is_shared_set
 from cilia.contracts.tables import DNS_PROTOCOLS, NETWORK_MARK, PolicyEntry, PolicyKey, SubjectKey
@@ -58,6 +59,10 @@ Acknowledge = Callable[[Mapping[Identity, Revision]], Awaitable[None]]
 """Publishes the policy sequences that are now enforced."""
 SynchronizeRcu = Callable[[], Awaitable[None]]
 """Function that waits for a grace period, without blocking the loop."""
+
+
+def _is_for_pods(subject: Identity) -> bool:
+    return not (is_shared_set(subject) or is_host_version(subject))
 
 
 @dataclass(slots=True)
@@ -130,7 +135,7 @@ class PolicyReconciler:
     @property
     def wanted(self) -> int:
         """Number of local identities."""
-        return sum(not is_shared_set(each) for each in self._wanted)
+        return sum(map(_is_for_pods, self._wanted))
 
     @property
     def capacity(self) -> int:
@@ -150,7 +155,7 @@ class PolicyReconciler:
     @property
     def locked_down(self) -> list[Identity]:
         """Identities whose traffic is all denied, because their policy does not fit."""
-        return [each for each in self.refused if not is_shared_set(each) and not self.is_enforced(each)]
+        return [each for each in self.refused if _is_for_pods(each) and not self.is_enforced(each)]
 
     def ensure(self, identity: Identity) -> int:
         """Return the identity's slot, and start maintaining its policy.
@@ -340,6 +345,8 @@ class PolicyReconciler:
         if sequence and self._announced.get(identity) != sequence:
             rows = self._resolved.rows(shard)
             entries = [(key.key, entry) for key, entry in rows.items()]
+            if not rows and is_host_version(identity):  # it keeps its entries, and so its peers
+                entries = list(self._slot_policies.get(self.slot(identity), UNREALISED).entries.items())
             special = [entry for entry in rows.values() if entry.names or entry.layer7]
             self._peers.set_pending(identity, distinguished_peers(entries))
             self._automata.want(identity, special)
@@ -475,7 +482,7 @@ class PolicyReconciler:
         desired |= self._redirects(identity).entries
         desired |= self._sets.locate(desired)
         realised = self._slot_policies.get(slot, UNREALISED)
-        if is_shared_set(identity) and not desired:  # deleted, but an enforced policy may still need it
+        if not (desired or _is_for_pods(identity)):  # deleted, but it may still be enforced
             return SlotChange(slot, identity, realised, realised.entries)
         return SlotChange(slot, identity, realised, desired, identity in self._stale)
 

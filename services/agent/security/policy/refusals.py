@@ -3,6 +3,7 @@
 import logging
 from collections.abc import Callable, Iterable
 
+from cilia.contracts.host_policy import is_host_version
 from cilia.contracts.ids import Identity
 from cilia.contracts.shared_sets import is_shared_set
 from services.agent.errors import NetworksNotIsolated, NoPolicySlot, PatternsDoNotFit, PolicyDoesNotFit
@@ -29,7 +30,9 @@ class Refusals(dict[Identity, Refusal]):
         """Store the outcome of a batch. Return True if a refused shared set has been written."""
         known = {identity: self.pop(identity, None) for identity in attempted}
         for refusal in refused:
-            if known[refusal.identity] is None:
+            if known[refusal.identity] is None and is_host_version(refusal.identity):
+                log.error("%s; the node keeps its previous host policy", refusal)
+            elif known[refusal.identity] is None:
                 keeps = self._in_force(refusal.identity) and not self._loses_policy(refusal)
                 log.error("%s; the identity %s", refusal, "keeps its previous policy" if keeps else "is locked down")
             self[refusal.identity] = refusal
@@ -51,5 +54,7 @@ class Refusals(dict[Identity, Refusal]):
         return self._loses_policy(refusal) and not is_passing and self._in_force(refusal.identity)
 
     def _loses_policy(self, refusal: Refusal) -> bool:
+        if is_host_version(refusal.identity):  # a lockdown has no probation
+            return False
         # An older policy would let in the containers that start later.
         return self._locks_down() or isinstance(refusal, NetworksNotIsolated)

@@ -1,0 +1,63 @@
+"""Writes cilia_host_state and cilia_host_guards."""
+
+from collections.abc import Iterable
+from socket import IPPROTO_UDP
+from typing import Final
+
+from cilia.abi import maps
+from cilia.abi.enums import GuardPeer, HostConstant
+from cilia.abi.structs import HostGuardKey, HostState
+from cilia.contracts.host_policy import GuardedFlow, PeerClass
+from cilia.datapath.objects import LoadedObject
+from services.agent.base.address import Prefix, pack_ip, prefix
+from services.agent.datapath.change import ChangeCounter
+
+_CLASSES: Final = {each.value: GuardPeer[each.name] for each in PeerClass}
+_DHCP_SOURCE_PORTS: Final = {67: 68, 68: 67, 547: 546}
+"""These guards are open to any address, so they require the source port too."""
+
+
+class FirewallMaps:
+    """The maps. Each write compares with the kernel, so it also repairs drift."""
+
+    def __init__(self, objects: LoadedObject) -> None:
+        self._state, self._guards = objects.map(maps.HOST_STATE), objects.map(maps.HOST_GUARDS)
+        self._change = ChangeCounter(objects)
+
+    def close(self) -> None:
+        """Close the maps."""
+        for each in (self._state, self._guards, self._change):
+            each.close()
+
+    def read_state(self) -> HostState | None:
+        """Return the versions that the programs enforce; None if the node is open."""
+        return self._state.lookup(0)
+
+    def write_state(self, state: HostState | None) -> bool:
+        """Switch the versions atomically. Return True if the kernel had others."""
+        if state == self.read_state():
+            return False
+        with self._change.under_way():
+            if state is None:
+                self._state.delete(0)
+            else:
+                self._state.update(0, state)
+        return True
+
+    def write_guards(self, guards: Iterable[GuardedFlow]) -> bool:
+        """Add the new guards, and then delete the old ones. Return True if any differed."""
+        wanted, found = dict(map(_pack_guard, guards)), dict(self._guards.items())
+        if wanted == found:
+            return False
+        with self._change.under_way():
+            self._guards.update_many(wanted.items() - found.items())
+            self._guards.delete_many(found.keys() - wanted.keys())
+        return True
+
+
+def _pack_guard(guard: GuardedFlow) -> tuple[HostGuardKey, int]:
+    peer, port = _CLASSES.get(guard.peer, GuardPeer.PREFIX), guard.port or 0
+    network = prefix(guard.peer) if peer is GuardPeer.PREFIX else Prefix(0, 0)
+    bits = HostConstant.GUARD_BITS + network.length
+    key = HostGuardKey(bits, int(guard.egress), guard.protocol, port, peer, pack_ip(network.address))
+    return key, _DHCP_SOURCE_PORTS.get(port, 0) if guard.protocol == IPPROTO_UDP else 0

@@ -1,0 +1,213 @@
+"""Runs the probation (:mod:`.probation`) against the kernel, the disk and the network."""
+
+import asyncio
+import logging
+import time
+from collections.abc import Callable, Set
+from pathlib import Path
+from socket import IPPROTO_TCP
+from typing import Final
+
+from msgspec.structs import replace
+
+from cilia.abi import structs
+from cilia.abi.enums import PolicyDirection
+from cilia.contracts.host_policy import NO_VERSION, GuardedFlow, HostAssignment, HostState
+from cilia.contracts.ids import Identity
+from services.agent.base.address import parse_packed
+from services.agent.config import Config
+from services.agent.datapath.kernel import Kernel
+from services.agent.datapath.loader.host_hooks import OFF_FILE
+from services.agent.security.host_firewall.connections import probe_servers, read_clients
+from services.agent.security.host_firewall.guards import BUS, ETCD, ISSUER, Server, guarded_flows
+from services.agent.security.host_firewall.maps import FirewallMaps
+from services.agent.security.host_firewall.probation import Objection, Probation, Trial, find_objection
+from services.agent.security.host_firewall.saved import Saved, write_saved
+from services.agent.security.host_firewall.surroundings import SurroundingsWatch
+from services.agent.security.host_firewall.versions import Versions
+
+log = logging.getLogger(__name__)
+
+_UNPROBED: Final = (ETCD, ISSUER)
+"""These servers run beside NATS, so its probe stands for them."""
+
+
+class FirewallReconciler:
+    """Brings the node towards its assignment, one :meth:`step` at a time.
+
+    Args:
+        own: Returns the node's addresses.
+
+    Attributes:
+        obstacle: Why a version that is due is not enforced yet.
+    """
+
+    def __init__(
+        self,
+        config: Config,
+        kernel: Kernel,
+        *,
+        versions: Versions,
+        around: SurroundingsWatch,
+        saved: Saved,
+        own: Callable[[], Set[int]],
+    ) -> None:
+        self._config, self._kernel, self._versions, self._around, self._own = config, kernel, versions, around, own
+        self._saved = saved
+        self._maps = FirewallMaps(kernel.objects)
+        self._guards = around.current, guarded_flows(config, around.current)
+        self.off_file = Path(config.state_directory) / OFF_FILE
+        self.obstacle = self.disk_error = ""
+        self._state = found = self._maps.read_state()
+        in_kernel = (Identity(found.confirmed_subject), Identity(found.trial_subject)) if found else None
+        self.probation = saved.probation.resume(in_kernel, time.monotonic())
+        self._hold(None)  # before the policy reconciler frees the slots that it takes to be unused
+
+    def close(self) -> None:
+        """Close the maps. The firewall stays in force."""
+        self._maps.close()
+
+    @property
+    def guards(self) -> tuple[GuardedFlow, ...]:
+        """The node's guarded flows."""
+        if self._guards[0] != self._around.current:
+            self._guards = self._around.current, guarded_flows(self._config, self._around.current)
+        return self._guards[1]
+
+    def enforced(self) -> Identity:
+        """Return the version that decides the node's traffic now."""
+        if (state := self._state) is None:
+            return NO_VERSION
+        return Identity(state.trial_subject if time.monotonic_ns() < state.deadline_ns else state.confirmed_subject)
+
+    def describe(self, assignment: HostAssignment | None) -> tuple[HostState, str]:
+        """Return the node's progress with an assignment, and the reason."""
+        if self.off_file.exists():
+            return HostState.SUSPENDED, f"{self.off_file} exists"
+        return (HostState.PENDING, self.obstacle) if self.obstacle else self.probation.describe(assignment)
+
+    def write_guards(self) -> bool:
+        """Write the guards if the node has a version. Return True if the kernel had others."""
+        return self._maps.write_guards(self.guards if self._state else ())
+
+    def repair(self) -> list[str]:
+        """Undo external changes of the maps, and describe them."""
+        if self.off_file.exists():
+            return []
+        faults = ["the guarded flows were changed"] if self.write_guards() else []
+        return faults + ["the enforced version was changed"] * self._maps.write_state(self._state)
+
+    async def step(self, read_assignment: Callable[[], HostAssignment | None]) -> None:
+        """Make all progress that is possible now.
+
+        Raises:
+            DatapathError, OSError: The kernel refused. The next step tries again.
+        """
+        is_off = self.off_file.exists()
+        assignment = None if is_off else read_assignment()
+        self.probation = Probation() if is_off else self.probation.follow(assignment, time.monotonic())
+        self._hold(assignment)
+        self.obstacle = await self._restore_confirmed()
+        if self.obstacle:
+            return
+        await self._commit(self.probation)
+        if assignment and self.probation.is_due(assignment, time.monotonic()):
+            self.obstacle = await self._prepare(assignment.wanted)
+            if not self.obstacle:
+                await self._begin(assignment)
+        if assignment and (trial := self.probation.trial) and trial.is_for(assignment):
+            cut = await self._find_cut_session(trial.version)
+            objection = find_objection(assignment, cut) or await self._probe(trial)
+            await self._commit(self.probation.judge(read_assignment(), time.monotonic(), objection))
+        self._hold(assignment)
+        if not (self._state or self.obstacle):
+            await self._kernel.set_host_hooks(is_wanted=False)
+
+    def _hold(self, assignment: HostAssignment | None) -> None:
+        in_kernel = (self._state.confirmed_subject, self._state.trial_subject) if self._state else ()
+        wanted = assignment.wanted if assignment else NO_VERSION
+        self._versions.hold([*map(Identity, in_kernel), self.probation.confirmed, wanted])
+
+    async def _restore_confirmed(self) -> str:
+        """Load the confirmed version if the kernel lacks it. Return why it cannot be used yet."""
+        confirmed = self.probation.confirmed
+        if not confirmed or (self._state and self._versions.slot(confirmed)):
+            return ""
+        self._write(Probation())
+        if not self._versions.is_lost(confirmed):
+            return await self._prepare(confirmed)
+        log.warning("failed to load host version %d; the node is open until it confirms another", confirmed)
+        self.probation = replace(self.probation, confirmed=NO_VERSION)
+        return ""
+
+    async def _prepare(self, version: Identity) -> str:
+        """Attach the programs once a version and the guards are ready. Return what is missing."""
+        if missing := await self._versions.why_unready(version) or self._around.why_incomplete():
+            return missing
+        await self._kernel.set_host_hooks(is_wanted=True)
+        return self._kernel.host_hooks.error
+
+    async def _begin(self, assignment: HostAssignment) -> None:
+        errors = await probe_servers(each for each in self._servers() if each.name != BUS)
+        servers = (BUS, *(name for name, error in errors.items() if not error))
+        self._maps.write_guards(self.guards)
+        cut = await self._find_cut_session(assignment.wanted)
+        await self._commit(self.probation.begin(assignment, time.monotonic(), cut_session=cut, servers=servers))
+
+    def _servers(self) -> list[Server]:
+        around = self._around.current
+        return [each for each in (*around.servers, *around.api_servers) if each.name not in _UNPROBED]
+
+    async def _probe(self, trial: Trial) -> Objection | None:
+        errors = await probe_servers(each for each in self._servers() if each.name in trial.servers)
+        failures = (f"a new connection to {name} failed: {error}" for name, error in errors.items() if error)
+        return next(map(Objection, failures), None)
+
+    async def _find_cut_session(self, version: Identity) -> str:
+        """Return the client of an SSH session that a version denies, and the confirmed one allows.
+
+        Such a session is older than the trial, because the trial would not have let it open.
+        """
+        slots = self._versions.slot(self.probation.confirmed), self._versions.slot(version)
+        sessions = await self._kernel.readers.run(read_clients, self._config.host_ssh_ports, self._own())
+        # It runs in this thread, because it shares scratch memory with the agent's DNS programs.
+        with await self._kernel.links.run(self._kernel.host_hooks.open_verdict_program) as program:
+            for each in sessions:
+                ends = parse_packed(each.remote_address), parse_packed(each.local_address)
+                query = structs.HostQuery(
+                    *ends, each.remote_port, each.local_port, 0, IPPROTO_TCP, PolicyDirection.INGRESS
+                )
+                was_denied, is_denied = (program.test_run(query._replace(slot=slot).pack()).retval for slot in slots)
+                if is_denied and not was_denied:
+                    return each.remote_address
+        return ""
+
+    async def _commit(self, probation: Probation) -> None:
+        """Enforce a state and save it. A trial is saved first, so that a crash cannot hide it."""
+        if probation.trial:
+            await self._save(probation)
+        self._write(probation)
+        self.probation = probation
+        await self._save(probation)
+
+    def _write(self, probation: Probation) -> None:
+        confirmed, trial, slot = probation.confirmed, probation.trial, self._versions.slot
+        version, deadline_ns = (trial.version, int(trial.deadline * 1e9)) if trial else (NO_VERSION, 0)
+        state = None
+        if confirmed or trial:
+            self._maps.write_guards(self.guards)
+            state = structs.HostState(deadline_ns, confirmed, version, slot(confirmed), slot(version))
+        self._maps.write_state(state)
+        self._state = state
+        if state is None:
+            self._maps.write_guards(())
+
+    async def _save(self, probation: Probation) -> None:
+        saved = Saved(probation, self._around.current)
+        if saved == self._saved or probation == self._saved.probation == Probation():
+            return
+        try:
+            await asyncio.to_thread(write_saved, self._config, saved)
+            self._saved, self.disk_error = saved, ""
+        except OSError as error:
+            self.disk_error = f"failed to save the state of the host firewall, will retry: {error}"

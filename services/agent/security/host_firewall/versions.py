@@ -1,0 +1,68 @@
+"""Keeps host versions in ordinary policy slots, through the policy reconciler."""
+
+from collections.abc import Iterable, Mapping
+from contextlib import suppress
+from typing import Final
+
+from cilia.concurrency.notify import finishes_within
+from cilia.contracts.host_policy import VERSION_MARK
+from cilia.contracts.identities import prefix_range
+from cilia.contracts.ids import Identity
+from cilia.contracts.tables import ONE_SHARD, PolicyEntry, PolicyKey
+from services.agent.errors import NoPolicySlot
+from services.agent.network.ipcache.reconciler import IpcacheReconciler
+from services.agent.network.node.tables import Tables
+from services.agent.security.policy.instructions import UNREALISED
+from services.agent.security.policy.reconciler import PolicyReconciler
+
+WAIT_SECONDS: Final = 2.0
+
+
+class Versions:
+    """The host versions that the node holds in its policy maps."""
+
+    def __init__(self, policy: PolicyReconciler, ipcache: IpcacheReconciler, tables: Tables) -> None:
+        self._policy, self._ipcache, self._tables = policy, ipcache, tables
+        self._held: set[Identity] = set()
+
+    def hold(self, versions: Iterable[Identity]) -> None:
+        """Maintain exactly these versions. They must include those that the programs use."""
+        before, self._held = self._held, set(filter(None, versions))
+        for version in before - self._held:
+            self._policy.release(version)
+        for version in self._held:
+            with suppress(NoPolicySlot):  # why_unready reports it
+                self._policy.ensure(version)
+
+    def slot(self, version: Identity) -> int:
+        """Return the slot that has a version's entries; 0 if there is none."""
+        return self._policy.slot(version) if VERSION_MARK in self._entries(version) else 0
+
+    def is_lost(self, version: Identity) -> bool:
+        """Return True if a version is unknown to the policy component, or does not fit."""
+        resolved, shard = self._tables.resolved, str(version)
+        return version in self._policy.refused or (resolved.shard_complete(shard) and not resolved.rows(shard))
+
+    async def why_unready(self, version: Identity) -> str:
+        """Wait briefly for a version and for its peers' addresses. Return what is still missing."""
+        if not self._policy.slot(version):
+            return "the node has no free policy slot"
+        if refusal := self._policy.refused.get(version):
+            return str(refusal)
+        if not (version in self._policy.realised and self.slot(version)):
+            return "the agent is loading the policy"
+        prefixes = self._tables.prefixes
+        named = {key.identity for key in self._entries(version) if int(key.identity) in prefix_range()}
+        # The wait may time out, because the identity of an unused prefix outlives its row.
+        has_rows = prefixes.wait_until(lambda: named <= {row.identity for row in prefixes.rows(ONE_SHARD).values()})
+        await finishes_within(WAIT_SECONDS, has_rows)
+        if not await finishes_within(WAIT_SECONDS, self._wait_for_ipcache()):
+            return "the agent is loading the addresses of nodes and CIDRs"
+        return ""
+
+    async def _wait_for_ipcache(self) -> None:
+        await self._ipcache.wait_pruned()
+        await self._ipcache.wait_prefixes(list(self._tables.prefixes.rows(ONE_SHARD)))
+
+    def _entries(self, version: Identity) -> Mapping[PolicyKey, PolicyEntry]:
+        return self._policy.slot_policies().get(self._policy.slot(version), UNREALISED).entries
