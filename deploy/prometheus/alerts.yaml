@@ -116,6 +116,13 @@ groups:
         annotations:
           summary: "A policy does not fit into the BPF maps on {{ $labels.instance }}."
           description: The pods keep their previous policy, or are locked down. Select fewer peers or ports, or raise the agent's setting maps.policy.
+      - alert: CiliaHostPolicyNotEnforced
+        expr: sum without (state) (cilia_host_firewall_state{state!~"Open|Confirmed"}) > 0
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} has not confirmed its host policy."
+          description: The policy is pending, on probation, rolled back, or turned off at the console. cilia status gives the reason.
       - alert: CiliaMapNearlyFull
         expr: cilium_bpf_map_pressure > 0.9
         for: 5m

@@ -49,7 +49,18 @@ MIN_MTU_BYTES, MAX_MTU_BYTES = 576, 65_535
 _DEVICE_NAME: Final = re.compile(r"[^\s/:]{1,15}\+?")
 OWN_SETTINGS: Final = frozenset(
     {
-        *("node", "ipv4", "ipv6", "labels", "uplinks", "mtu", "state_directory", "socket", "pin_directory"),
+        *(
+            "node",
+            "ipv4",
+            "ipv6",
+            "labels",
+            "host_servers",
+            "uplinks",
+            "mtu",
+            "state_directory",
+            "socket",
+            "pin_directory",
+        ),
         *("nats.tls", "nats.nkey_seed_file", "nats.credentials_file", "telemetry.listen"),
         *("nats.ca_file", "nats.certificate_file", "nats.key_file"),
     }

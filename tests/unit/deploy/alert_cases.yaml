@@ -39,6 +39,9 @@ CiliaPolicySlow:
   cilia_policy_propagation_seconds_bucket{le="+Inf"}: ["0+1000x30", "0+1000x30"]
 CiliaPolicyRefused:
   cilia_policy_refused: ["0+0x30", "1+0x30"]
+CiliaHostPolicyNotEnforced:
+  cilia_host_firewall_state{state="Confirmed"}: ["1+0x30", "0+0x30"]
+  cilia_host_firewall_state{state="RolledBack"}: ["0+0x30", "1+0x30"]
 CiliaMapNearlyFull:
   cilium_bpf_map_pressure{map_name="cilia_ct4"}: ["0.89+0x30", "0.91+0x30"]
 CiliaEndpointsNotReady:

@@ -1,4 +1,5 @@
 {{- if not .Values.cleanup }}
+{{- $findsApiServer := and (.Values.hostFirewall).enabled (not .Values.apiServers) }}
 # This account has no permissions. Its token only proves to the issuer which node requests a
 # certificate.
 apiVersion: v1
@@ -49,6 +50,7 @@ spec:
             {{- include "cilia.confined" (list "DAC_OVERRIDE") | nindent 12 }}
             seLinuxOptions: {type: spc_t}
           volumeMounts: [{name: cni-programs, mountPath: /opt/cni/bin}]
+        {{- if $findsApiServer }}{{ include "cilia.apiContainer" . | nindent 8 }}{{ end }}
       containers:
         - name: agent
           {{- include "cilia.image" (list . "cilia") | nindent 10 }}
@@ -62,6 +64,12 @@ spec:
               {{- if .Values.ipam.ipv6 }}
               # A node of both families has its IPv6 address second.
               case $NODE_ADDRESSES in *,*) export CILIA_IPV6="${NODE_ADDRESSES#*,}" ;; esac
+              {{- end }}
+              {{- if $findsApiServer }}
+              # No host policy may cut the kubelet off from the API servers' load balancer.
+              while read -r url; do
+                export CILIA_HOST_SERVERS="${CILIA_HOST_SERVERS:+$CILIA_HOST_SERVERS,}$url"
+              done </api-server/urls
               {{- end }}
               exec cilia-agent
           env: {{- include "cilia.agentEnvironment" . | nindent 12 }}
@@ -81,6 +89,7 @@ spec:
             {{- if not .Values.controlPlane }}
             - {name: enrolment, mountPath: /enrolment, readOnly: true}
             {{- end }}
+            {{- if $findsApiServer }}{{ include "cilia.apiMount" . | nindent 12 }}{{ end }}
             {{- include "cilia.serversMount" . | nindent 12 }}
             {{- include "cilia.items" .Values.agent.extraVolumeMounts | indent 12 }}
         {{- if .Values.controlPlane }}
@@ -109,6 +118,7 @@ spec:
             sources:
               - serviceAccountToken: {path: token, audience: cilia-issuer, expirationSeconds: 3600}
               - secret: {name: cilia-trust}
+        {{- if $findsApiServer }}{{ include "cilia.apiVolumes" . | nindent 8 }}{{ end }}
         {{- include "cilia.serversVolume" . | nindent 8 }}
         {{- include "cilia.items" .Values.agent.extraVolumes | indent 8 }}
 {{- end }}

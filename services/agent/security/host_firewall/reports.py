@@ -55,6 +55,7 @@ class Reports:
 
     async def run(self) -> None:
         """Repeat the report until the assignment shows that it is stored. Never returns."""
+        self._bus.on_reconnect(self._due.set)
         await self._table.wait_complete()
         backoff = Backoff(FIRST_BACKOFF_SECONDS, MAX_BACKOFF_SECONDS)
         while True:
