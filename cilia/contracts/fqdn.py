@@ -19,6 +19,8 @@ class ListFqdns(Message, frozen=True, omit_defaults=True):
     """Include expired records."""
     start: tuple[Natural, Natural] = (0, 0)
     """Cursor for paging: the field ``next`` of the previous page."""
+    of_host: bool = False
+    """List the lookups of the node itself, which its host firewall sees, instead of its pods'."""
 
 
 class FqdnRecord(Message, frozen=True):

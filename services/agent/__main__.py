@@ -146,7 +146,7 @@ async def open_subsystems(
     add(DnsProcessSubsystem(config, kernel, policy.reconciler))
     proxy = add(ProxySubsystem(config, kernel, bus, policy.reconciler, endpoints))
     proxy.awaiting_secrets.subscribe(gateways.await_secrets)
-    add(FqdnSubsystem(config.node, kernel.objects, pods))
+    add(FqdnSubsystem(config.node, kernel.objects, pods, host=config.ipv4))
     for feature in chain(_open_announcers(config, kernel, bus, lb, events), _open_hubble(config, flows, events)):
         add(feature)
     add(_open_host_firewall(config, kernel, node, added))
@@ -190,7 +190,7 @@ def _open_host_firewall(config: Config, kernel: Kernel, node: NodeSubsystem, ope
     policy, ipcache, host = find(PolicySubsystem), find(IpcacheSubsystem), find(HostSubsystem)
     firewall = HostFirewallSubsystem(config, kernel, node, policy, ipcache, host, find(EventSubsystem).log)
     firewall.guard_peers(find(BalancerSubsystem).directory, find(MeshSubsystem), find(BgpSubsystem))
-    find(FlowSubsystem).follow_host(firewall.reconciler.enforced)
+    find(FlowSubsystem).follow_host(firewall.reconciler.enforced, lambda: firewall.reconciler.guards)
     return firewall
 
 

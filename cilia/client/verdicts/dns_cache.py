@@ -21,6 +21,7 @@ from cilia.policy.explain.names import without_search_suffix
 
 MAX_PODS: Final = 8
 MAX_CONCURRENT_NODES: Final = 16
+MAX_RECORDS: Final = 10_000
 MAX_ADDRESSES: Final = 16
 Explain = Callable[[ExplainFlow], Awaitable[Explained]]
 
@@ -31,7 +32,7 @@ async def explain_with_cache(session: Session, request: ExplainFlow, explain: Ex
     """
     explained = await explain(request)
     if explained.destination in explained.names:
-        records = await _read_records(session, explained.source, ListFqdns(prefix=explained.destination, expired=True))
+        records = await _read_records(session, explained, ListFqdns(prefix=explained.destination, expired=True))
         own = [each for each in records if each.name == explained.destination]
         if own and explained.egress.rules and not any(each.counts_for_policy for each in own):
             for reason in _describe_invalid([max(own, key=lambda each: each.expires_ns)]):
@@ -43,7 +44,7 @@ async def explain_with_cache(session: Session, request: ExplainFlow, explain: Ex
         return min(results, key=lambda each: each[1].leniency, default=(request, explained))
     if not explained.egress.needs_names:
         return request, explained
-    records = await _read_records(session, explained.source, ListFqdns(address=explained.destination, expired=True))
+    records = await _read_records(session, explained, ListFqdns(address=explained.destination, expired=True))
     if not records:
         return request, explained
     valid = [each for each in records if each.counts_for_policy]
@@ -102,15 +103,18 @@ async def find_pods(session: Session, subject: str) -> list[Endpoint]:
     ]
 
 
-async def _read_records(session: Session, source: str, request: ListFqdns) -> list[FqdnRecord]:
-    """Return the records of a pod, or of some pods of a workload."""
+async def _read_records(session: Session, explained: Explained, request: ListFqdns) -> list[FqdnRecord]:
+    """Return the records of a flow's source: a node, a pod, or some pods of a workload."""
+    if node := NodeName(explained.egress.node):
+        return (await read_records(session, [(node, replace(request, of_host=True))], limit=MAX_RECORDS))[0]
+    source = explained.source
     pods = await session.try_lookup(f"the DNS cache of {source}", find_pods(session, source)) or []
     if len(pods) > MAX_PODS:
         session.reporter.warn(
             f"{source} has {len(pods)} pods; the DNS lookups of only {MAX_PODS} of them are considered"
         )
     requests = [(pod.node, replace(request, endpoint=pod.id)) for pod in pods[:MAX_PODS]]
-    return (await read_records(session, requests, limit=10_000))[0]
+    return (await read_records(session, requests, limit=MAX_RECORDS))[0]
 
 
 async def read_records(

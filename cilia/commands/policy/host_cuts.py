@@ -17,9 +17,10 @@ from cilia.commands.observe.record import fetch_flows
 from cilia.commands.output import inform
 from cilia.commands.policy.recorded import fetch_nodes, fetch_services
 from cilia.contracts.flows import RECORDER_FLOWS, ListFlows, RecordedFlow
-from cilia.contracts.host_policy import POLICY_HOST_VERSION, GetHostVersion, Host
+from cilia.contracts.host_policy import POLICY_HOST_VERSION, GetHostVersion, Host, HostFirewall, find_guard
 from cilia.contracts.ids import Identity, NodeName
 from cilia.contracts.policies import PolicyChange
+from cilia.contracts.protocols import protocol_number
 from cilia.contracts.tables import POLICIES, PolicyObject, policy_name
 from cilia.policy.engine.options import Options
 from cilia.policy.explain.host_evaluation import HostRules, RuleSelector
@@ -69,7 +70,17 @@ async def find_host_cuts(session: Session, hosts: Sequence[Host], changes: Seque
     recorded, nodes = await _fetch_recorded(session, affected), await fetch_nodes(session)
     firewalls = await inspect_hosts(session, _interleave(new))
     opened = await connections_as_flows(session, firewalls, hosts=hosts, nodes=nodes, recorded=recorded)
+    recorded = [each for each in recorded if not _is_guarded(each, firewalls.get(NodeName(each.node)))]
     return HostCuts(len(new), find_cut(opened, "connection"), find_cut(recorded, "time", NodeEnds(nodes, policies)))
+
+
+def _is_guarded(flow: RecordedFlow, firewall: HostFirewall | None) -> bool:
+    """Return True for a query to a guarded resolver, or a flow that is older than its guard."""
+    guards, protocol = firewall.guards if firewall else (), protocol_number(flow.protocol)
+    address = flow.source.address or flow.destination.address
+    return bool(
+        find_guard(guards, egress=flow.egress, protocol=protocol, port=flow.port, address=address, classes=set())
+    )
 
 
 def _with_changes(stored: Mapping[str, ParsedPolicy], changes: Sequence[PolicyChange]) -> dict[str, ParsedPolicy]:

@@ -11,7 +11,7 @@ from typing import Final, NamedTuple
 from msgspec import structs
 
 from cilia.contracts.direction import Direction
-from cilia.contracts.explanations import Explained, ExplainFlow, Side, VerdictReason
+from cilia.contracts.explanations import Explained, ExplainFlow, PeerSelector, Side, VerdictReason
 from cilia.contracts.host_policy import GuardedFlow, Host, HostFirewall, HostState, PeerClass, find_guard
 from cilia.contracts.identities import is_remote_node
 from cilia.contracts.ids import Identity
@@ -120,6 +120,10 @@ def _read_version(engine: Engine, number: Identity) -> HostRules | None:
 
 def explain_with_hosts(engine: Engine, request: ExplainFlow, directory: Directory, firewalls: Firewalls) -> Explained:
     """Explain a flow like :func:`~.explanation.explain_flow`, and add the sides of its nodes."""
+    address = firewalls.addresses.get(name := request.source.name)
+    if address and not directory.pod(f"{request.source.namespace}/{name}"):
+        # With the host firewall, a node reaches remote pods from this address, not its gateway.
+        request = structs.replace(request, source=PeerSelector(address))
     explained = explain_flow(engine, request, directory)
     if not (firewalls.is_enabled or engine.host_policies):
         return explained

@@ -176,6 +176,7 @@ class PolicyInformer(BaseInformer):
 
         found = await self.turns.run(explain)
         if hosts:
+            await self.reach_hosts(request.at_least)
             hosts.update({node: self.hosts.describe(node) for node in hosts if node in self.hosts.names})
             found = await self.turns.run(explain)
         return with_omissions(found, self.stored)

@@ -4,15 +4,18 @@ aggregated counts to the recorder component.
 
 import time
 from collections.abc import Callable, Iterable, Sequence
+from functools import partial
+from itertools import compress
 
 from cilia import __version__
-from cilia.abi.enums import DnsOutcome
+from cilia.abi.enums import DnsOutcome, HostConstant
 from cilia.abi.maps import DNS_EVENTS, DNS_METRICS, EVENTS
 from cilia.abi.structs import DNS_EVENT, EVENT, Event
 from cilia.concurrency.time_slice import run_sliced
 from cilia.contracts import flow_events
 from cilia.contracts.agent import LoopStatus
 from cilia.contracts.flow_events import AgentRun, Flow, FlowStatus, RecalledFlows, RecallFlows
+from cilia.contracts.host_policy import GuardedFlow
 from cilia.contracts.ids import EndpointId, Identity
 from cilia.contracts.messages import Empty
 from cilia.contracts.tables import ONE_SHARD
@@ -28,6 +31,7 @@ from services.agent.lb.balancer.subsystem import BalancerSubsystem
 from services.agent.monitoring.flows.aggregation import DistinctFlows
 from services.agent.monitoring.flows.backend_index import BackendIndex
 from services.agent.monitoring.flows.export import FlowExport
+from services.agent.monitoring.flows.guarded import is_guarded
 from services.agent.monitoring.flows.http.requests import Consumers
 from services.agent.monitoring.flows.lookups import NameLookup
 from services.agent.monitoring.flows.metric_context import Peer
@@ -40,9 +44,6 @@ from services.agent.network.node.subsystem import NodeSubsystem
 from services.agent.pods.endpoint.store import Endpoints
 from services.agent.security.policy.reconciler import PolicyReconciler
 from services.agent.subsystem import Subsystem
-
-HOST_DNS_KEY = 1
-"""The node's own DNS records are stored under the index of the loopback device."""
 
 
 class FlowSubsystem(Subsystem):
@@ -64,6 +65,7 @@ class FlowSubsystem(Subsystem):
         self._dns_counters = self.own(kernel.objects.per_cpu_map(DNS_METRICS))
         self._endpoints = endpoints
         self._node = node
+        self._guards: Callable[[], Sequence[GuardedFlow]] = tuple
         lookup = self._lookup = NameLookup(
             endpoints,
             node.directory,
@@ -108,9 +110,9 @@ class FlowSubsystem(Subsystem):
         if self._has_metrics:
             self._reader.sinks.subscribe(self._metrics.add)
 
-    def follow_host(self, subject: Callable[[], Identity]) -> None:
-        """Take the policies behind the node's default deny from the host version it enforces."""
-        self._lookup.host_version = subject
+    def follow_host(self, subject: Callable[[], Identity], guards: Callable[[], Sequence[GuardedFlow]]) -> None:
+        """Name the node's default denials by its enforced version, and record no guarded flow."""
+        self._lookup.host_version, self._guards = subject, guards
 
     def warnings(self) -> Iterable[str]:
         """Return a warning while a DNS server under a DNS rule is silent."""
@@ -132,13 +134,16 @@ class FlowSubsystem(Subsystem):
 
     def _dns_cache_reader(self, endpoint: int) -> Callable[[bytes], list[LearntAddress]]:
         if not endpoint:
-            return self._dns_caches.reader(HOST_DNS_KEY)
+            return self._dns_caches.reader(HostConstant.DNS_IFINDEX)
         pod = self._endpoints.get(EndpointId(endpoint))
         return self._dns_caches.reader(pod.ifindex) if pod else lambda _: []
 
     def _store_flows(self, events: Sequence[Event], flows: Sequence[Flow]) -> None:
         self._recent.add(flows)
         if self._records:
+            if self._lookup.host_version():
+                kept = [not each for each in map(partial(is_guarded, self._guards()), events, flows)]
+                events, flows = [*compress(events, kept)], [*compress(flows, kept)]
             self._distinct.add_all(events, flows)
 
     def calls(self) -> Calls:

@@ -7,8 +7,9 @@ the cache.
 
 import time
 from collections.abc import Iterable, Iterator
-from typing import Final
+from typing import Final, NamedTuple
 
+from cilia.abi.enums import HostConstant
 from cilia.concurrency.time_slice import TimeSlice
 from cilia.contracts.fqdn import AGENT_FQDN_LIST, FqdnEviction, FqdnPage, FqdnRecord, ListFqdns
 from cilia.contracts.messages import Problem, ProblemCode
@@ -17,7 +18,7 @@ from cilia.datapath.objects import LoadedObject
 from cilia.dns.patterns import EVERY_NAME, matches, normalize_pattern
 from cilia.errors import Refused
 from cilia.rpc.calls import Calls
-from services.agent.base.address import ip_text, pack_ip, parse_packed, unpack_ip
+from services.agent.base.address import ip_text, ip_to_int, pack_ip, parse_packed, unpack_ip
 from services.agent.pods.endpoint.store import Endpoints, Pod
 from services.agent.subsystem import Subsystem
 
@@ -26,10 +27,20 @@ PAGE_RECORDS: Final = 1000
 PAGE_SETS: Final = 2048
 
 
+class _Host(NamedTuple):
+    """The node as the owner of a cache, with the attributes of a pod."""
+
+    full_name: str
+    address_ints: tuple[int, ...]
+    id: int = 0
+    ifindex: int = HostConstant.DNS_IFINDEX
+
+
 class FqdnSubsystem(Subsystem):
     """Serves ``fqdn-list``. It does no work between requests."""
 
-    def __init__(self, node: str, objects: LoadedObject, endpoints: Endpoints) -> None:
+    def __init__(self, node: str, objects: LoadedObject, endpoints: Endpoints, *, host: str = "") -> None:
+        self._host = _Host(node, (ip_to_int(host),) if host else ())
         self._node = node
         self._caches = self.own(DnsCaches(objects))
         self._endpoints = endpoints
@@ -62,12 +73,15 @@ class FqdnSubsystem(Subsystem):
         )
         return FqdnPage(tuple(found), evictions=tuple(evictions))
 
-    def _matching_pods(self, request: ListFqdns) -> Iterator[Pod]:
+    def _matching_pods(self, request: ListFqdns) -> Iterator[Pod | _Host]:
+        if request.of_host:
+            yield self._host
+            return
         for pod in self._endpoints:
             if request.endpoint in (0, pod.id) and request.namespace in ("", pod.namespace):
                 yield pod
 
-    def _cache_sets(self, request: ListFqdns) -> Iterator[tuple[Pod, int, Iterable[LearntAddress]]]:
+    def _cache_sets(self, request: ListFqdns) -> Iterator[tuple[Pod | _Host, int, Iterable[LearntAddress]]]:
         try:
             address = parse_packed(request.address) if request.address else b""
         except (OSError, ValueError):
@@ -83,7 +97,9 @@ class FqdnSubsystem(Subsystem):
                 for position, records in self._caches.sets(pod.ifindex, first_set if pod.id == first_pod else 0):
                     yield pod, position, records
 
-    def _describe_record(self, pod: Pod, record: LearntAddress, boot_ns: int, *, is_expired: bool) -> FqdnRecord:
+    def _describe_record(
+        self, pod: Pod | _Host, record: LearntAddress, boot_ns: int, *, is_expired: bool
+    ) -> FqdnRecord:
         return FqdnRecord(
             node=self._node,
             pod=pod.full_name,
@@ -97,5 +113,5 @@ class FqdnSubsystem(Subsystem):
             is_in_use=record.is_in_use,
         )
 
-    def _is_adopted(self, pod: Pod, record: LearntAddress) -> bool:
+    def _is_adopted(self, pod: Pod | _Host, record: LearntAddress) -> bool:
         return any(self._caches.is_adopted(pack_ip(address), record) for address in pod.address_ints[:1])

@@ -5,15 +5,17 @@ import pytest
 from cilia.abi.enums import EventKind, Hook, MatchBits, PolicyDirection
 from cilia.abi.structs import Event
 from cilia.client.flows.descriptions import describe_verdict
+from cilia.contracts.host_policy import GuardedFlow, PeerClass
 from cilia.contracts.identities import Reserved
 from cilia.contracts.ids import Identity, NodeName
 from cilia.datapath.clock import UnixClock
 from services.agent.base.address import ip_to_int, pack_ip
+from services.agent.monitoring.flows.guarded import is_guarded
 from services.agent.monitoring.flows.naming import event_to_flow
 from services.recorder.flow_table import FlowTable, key_of, to_recorded_flow
 from tests.unit.agent.monitoring.flows.test_aggregation import distinct, take, told
 from tests.unit.agent.monitoring.flows.test_lookups import lookup
-from tests.unit.agent.monitoring.flows.test_naming import event
+from tests.unit.agent.monitoring.flows.test_naming import NAMES, event
 
 INBOUND = event(EventKind.DROP)._replace(
     hook=Hook.FROM_UPLINK,
@@ -62,3 +64,18 @@ def test_scan_of_a_node_does_not_evict_older_external_flows_of_pods() -> None:
         table.add(each)
     list(table.evict())
     assert sorted(each.port for each in table.rows.values()) == [8, 9, 80]
+
+
+@pytest.mark.parametrize(
+    ("seen", "guard", "expected"),
+    [
+        (INBOUND, GuardedFlow("", False, 6, 80, "192.0.2.0/24"), True),
+        (INBOUND, GuardedFlow("", False, 6, 80, PeerClass.NODES), False),
+        (INBOUND._replace(identity=(Reserved.REMOTE_NODE, 1)), GuardedFlow("", False, 6, 80, PeerClass.NODES), True),
+        (AT_EGRESS._replace(is_reply=1), GuardedFlow("", True, 6, 40000, "192.0.2.7/32"), True),
+        (AT_EGRESS, GuardedFlow("", True, 0, None, "0.0.0.0/0"), False),
+    ],
+)
+def test_allowed_flow_is_recognised_as_guarded_by_its_peer(seen: Event, guard: GuardedFlow, expected: bool) -> None:
+    seen = seen._replace(kind=EventKind.VERDICT, reason=0)
+    assert is_guarded([guard], seen, event_to_flow(seen, NodeName("n1"), UnixClock(0), NAMES)) == expected
