@@ -68,13 +68,12 @@ async def run(config: Config, resolver: EngineResolver, parse: Parse) -> None:
         informer, metrics = _make_informer(resources, config, resolver), Metrics()
         keys, ledger, progressed = informer.keys, informer.ledger, informer.progressed
         history, capacities = History(etcd, keys.policy_revisions), MapCapacities(bus)
-        confirm = mirror.confirm_complete
-        waiter = RevisionWaiter(bus, ledger, reach=informer.reach, confirm=confirm, progressed=progressed)
-        propagation = PropagationHistogram(ledger.traceparent, lambda: resources.election.leading)
-        newest = NewestRevision(lambda: ledger.newest, waiter.progress, progressed, propagation.record_samples)
+        waiter = RevisionWaiter(
+            bus, ledger, reach=informer.reach, confirm=mirror.confirm_complete, progressed=progressed
+        )
+        newest = _measure_propagation(resources, waiter, metrics)
         services, secrets = ResolvedServices(informer), SecretRequests(bus, informer, make_vault(resources))
         _register_metrics(metrics, informer)
-        register_metrics(metrics, lambda: newest.progress, propagation)
         store = _make_store(bus, informer, capacities, services)
         hosts = HostRollout(resources, config, informer, _make_reservation(bus, informer))
         checks = (
@@ -175,6 +174,14 @@ def _publisher_of_resolved(
         return None if is_for_many else nodes.counts.get(subject, ())
 
     return TablePublisher(bus, RESOLVED, computed=resolver.rows, turn=turns.lock, subscribers_of=subscribers_of)
+
+
+def _measure_propagation(resources: Resources, waiter: RevisionWaiter, metrics: Metrics) -> NewestRevision:
+    ledger = waiter.ledger
+    propagation = PropagationHistogram(ledger.traceparent, lambda: resources.election.leading)
+    newest = NewestRevision(lambda: ledger.newest, waiter.progress, waiter.progressed, propagation.record_samples)
+    register_metrics(metrics, lambda: newest.progress, propagation)
+    return newest
 
 
 def _register_metrics(metrics: Metrics, informer: PolicyInformer) -> None:

@@ -38,6 +38,17 @@ def times(status: Json) -> list[tuple[str, str]]:
     return [(each["status"], each["lastTransitionTime"]) for each in status["conditions"]]
 
 
+@pytest.mark.parametrize(
+    "spread", [Spread(0, 0, "HostFirewallOff", "it is off"), Spread(3, 1, "RolledBack", "n1: SSH")]
+)
+def test_host_policy_that_a_node_does_not_enforce_is_no_longer_in_force(spread: Spread) -> None:
+    body = cnp() | {"status": judged({}, "one"), "metadata": {"name": "db", "generation": 1}}
+    found = read_generic_object(IMPORTED["CiliumNetworkPolicy"], json.dumps(body))
+    condition = policy_conditions(found, PolicyState(), spread)["InForce"]
+    assert (condition.status, condition.reason) == ("False", spread.host_state)
+    assert condition.message.endswith(spread.host_problem)
+
+
 def test_condition_last_transition_time_changes_only_when_its_status_changes() -> None:
     pending = judged({}, "one", late=1)
     assert not judged(pending, "two", late=1)
