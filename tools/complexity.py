@@ -77,8 +77,10 @@ def kernel_version() -> str:
     return version if system.machine == "x86_64" else f"{version}-{system.machine}"
 
 
-def measure(file: Path = OBJECTS_DIR / "cilia.o") -> dict[Row, Complexity]:
-    """Load the data plane into this kernel; return each program's cost. Raises LoadFailed."""
+def measure(file: Path | None = None) -> dict[Row, Complexity]:
+    """Load an object, or else the TC objects; return each program's cost. Raises LoadFailed."""
+    if file is None:
+        return measure(OBJECTS_DIR / "host.o") | measure(OBJECTS_DIR / "cilia.o")
     kernel = kernel_version()
     with load(file, LoadOptions(variables=VARIABLES)) as loaded:
         return {Row(kernel, name): Complexity(*program.info()[1:]) for name, program in sorted(loaded.programs.items())}

@@ -20,6 +20,9 @@ enum ipcache_flag {
 	IPCACHE_BARRED = 2,   /* blocked for all pods, in both directions; it has no identity */
 	IPCACHE_FOREIGN = 4,  /* network, address block or node of a remote cluster */
 	IPCACHE_UNPLACED = 8, /* pod network of a remote cluster, or a block without a node */
+	/* A policy names this blocked address. The host firewall needs that prefix identity, whose
+	 * 24 bits are in the high byte of `flags` and in `owner`. `identity` must stay 0. */
+	IPCACHE_HIDES_PREFIX = 16,
 };
 
 struct ipcache_entry {

@@ -374,6 +374,7 @@ class IpcacheFlag(IntEnum):
     BARRED = 2
     FOREIGN = 4
     UNPLACED = 8
+    HIDES_PREFIX = 16
 
 
 class L3Kind(IntEnum):

@@ -21,7 +21,7 @@ STEPS: Final = {
     "load": ("-m", "tools.complexity", "--check"),
     "binding": (*PYTEST, "tests/bpf/binding"),
     "sockets": (*PYTEST, "tests/bpf/sockets"),
-    "packets": (*PYTEST, "tests/bpf/table", "tests/bpf/datapath", "tests/bpf/internal"),
+    "packets": (*PYTEST, "tests/bpf/table", "tests/bpf/datapath", "tests/bpf/internal", "tests/bpf/host"),
     "dns": (*PYTEST, "tests/bpf/dns"),
     "encrypt": (*PYTEST, "tests/bpf/wireguard", "-k", "not userspace"),
     "peers": ("-m", "bench.encryption.peers"),

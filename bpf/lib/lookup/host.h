@@ -77,8 +77,17 @@ __noinline int locate_host_peer(const struct address *address, struct location *
 	locate(address, peer);
 	if (peer->identity)
 		return 0;
-	key = (struct ipcache_key){peer->is_blocked ? 127 : 128, *address};
+	key = (struct ipcache_key){128, *address};
 	entry = bpf_map_lookup_elem(&cilia_ipcache, &key);
+	if (entry && entry->flags & IPCACHE_BARRED) {
+		__u32 number = entry->flags >> 8 << 16 | entry->owner;
+
+		peer->identity = IDENTITY_SCOPE_PREFIX << IDENTITY_SCOPE_SHIFT | number;
+		if (entry->flags & IPCACHE_HIDES_PREFIX)
+			return 0;
+		key.prefixlen = 127;
+		entry = bpf_map_lookup_elem(&cilia_ipcache, &key);
+	}
 	peer->identity =
 	    entry && is_external_identity(entry->identity) ? entry->identity : IDENTITY_WORLD;
 	return 0;

@@ -34,7 +34,8 @@ TUNSETIFF, IFF_TUN_NO_PI = 0x400454CA, 0x1001
 @pytest.fixture(autouse=True)
 def scene(machine):
     with open_scene(machine.node, False) as opened:
-        machine.node.realise(CONFIRMED.slot)
+        machine.reset()  # the scene has emptied the maps
+        rig.empty(machine.node.policy)
         opened.enforce(dns_rule("a.test"), to_fqdns("a.test"), pod=CONFIRMED)
         machine.node.allow(A, INGRESS, rig.HOST)
         assert not machine.leaves(tcp(HOST, TARGET, dport=443))

@@ -8,11 +8,14 @@ import pytest
 from cilia.abi.enums import DropReason, EventKind, GuardPeer, MatchBits
 from cilia.abi.offsets import PolicySlotOffset
 from cilia.abi.structs import HostQuery
+from cilia.contracts.tables import PrefixRow
 from laboratory.datapath import rig
 from laboratory.datapath.packets import echo, tcp, udp
 from laboratory.datapath.rig import EGRESS, INGRESS, WORLD, A, Pod, R, W, mapped
 from laboratory.datapath.talk import TCPS
 from laboratory.service_maps import service_view, set_services
+from services.agent.base.address import Prefix, ip_to_int
+from services.agent.network.ipcache.desired import Ipcache
 from tests.bpf.host.machine import CONFIRMED, HOST, TRIAL, configure, open_socket
 
 OTHER = Pod(rig.OTHER_NODE, rig.REMOTE_NODE)
@@ -100,6 +103,19 @@ def test_pod_address_from_outside_has_no_identity_guard_or_flow(machine):
     machine.guard(INGRESS, 0, 0, "10.0.0.0/8")
     assert [machine.arrives(udp(A, HOST), device) for device in ("lxc1", "lxc1", "uplink", "lxc1")] == [1, 1, 0, 1]
     assert not machine.arrives(udp(R, HOST))
+
+
+@pytest.mark.parametrize("prefix", ["198.51.100.7/32", "198.51.100.0/24"])
+def test_address_that_is_barred_for_pods_keeps_its_prefix_identity(machine, prefix):
+    identity, ipcache = 0x0112_3456, Ipcache("node1", rig.NODE, tunnels=True)
+    ipcache.block_address(ip_to_int(W.address))
+    ipcache.feed_prefixes({prefix: PrefixRow(identity)}, ())
+    barred = ipcache.desired[Prefix(ip_to_int(W.address))]
+    machine.node.locate(prefix, identity)
+    machine.node.locate(W.address, barred.identity, owner=barred.owner, flags=barred.flags)
+    machine.allow(EGRESS, 6, 80, identity)
+    assert [machine.leaves(tcp(HOST, W, dport=port)) for port in (80, 81)] == [True, False]
+    assert machine.node.run("from_pod", tcp(A, W), A.device).retval == rig.TC_ACT_SHOT
 
 
 def test_forwarded_packets_and_tunnel_frames_pass(machine):

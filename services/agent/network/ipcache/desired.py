@@ -300,7 +300,8 @@ class Ipcache:
     def _update(self, prefix: Prefix) -> None:
         """Recompute one entry."""
         address, length = prefix.address, prefix.length
-        wanted = self._own.get(prefix)
+        if (wanted := self._own.get(prefix)) and prefix in self._outside:
+            wanted = wanted.hiding(self._outside[prefix].identity)
         if length == HOST_BITS:
             if address in self._gateways or (wanted is None and address in self._host_addresses):
                 wanted = Location(Reserved.HOST)

@@ -91,7 +91,11 @@ class GenerationPoller:
         pod at that address. Only entries of ``Reserved.POD`` are written again: the others would
         lose their identity before the table of addresses is complete.
         """
-        owned = {prefix.address: each for prefix, each in entries.items() if each.owner and prefix.length == HOST_BITS}
+        owned = {
+            prefix.address: each
+            for prefix, each in entries.items()
+            if each.owner and each.identity and prefix.length == HOST_BITS
+        }
         self._owners.known = {address: each.owner for address, each in owned.items()}
         self._put({address: each.owner for address, each in owned.items() if each.identity == Reserved.POD})
 

@@ -6,6 +6,8 @@ from typing import Self
 from msgspec import Struct
 from msgspec.structs import astuple, replace
 
+from cilia.abi.enums import IdentityScope, IpcacheFlag
+
 
 class Location(Struct, frozen=True, gc=False):
     """An entry of cilia_ipcache: the identity of a prefix, and the tunnel that leads to it."""
@@ -20,6 +22,13 @@ class Location(Struct, frozen=True, gc=False):
 
     def __iter__(self) -> Iterator[int]:
         return iter(astuple(self))
+
+    def hiding(self, identity: int) -> Self:
+        """Return a blocked entry with the prefix identity that it hides, or another unchanged."""
+        scope, number = divmod(identity, 1 << IdentityScope.SHIFT)
+        if scope != IdentityScope.PREFIX or not self.flags & IpcacheFlag.BARRED:
+            return self
+        return replace(self, flags=self.flags | IpcacheFlag.HIDES_PREFIX | number >> 16 << 8, owner=number & 0xFFFF)
 
     def _replace(self, **fields: int) -> Self:
         return replace(self, **fields)
