@@ -8,6 +8,7 @@
 #include <bpf/bpf_helpers.h>
 
 #include "lib/base/copy.h"
+#include "lib/base/likely.h"
 #include "lib/ct/entry.h"
 #include "lib/host/flows.h"
 #include "lib/lookup/encrypted.h"
@@ -102,70 +103,83 @@ static __always_inline bool is_tunnel_frame(struct __sk_buff *ctx, const struct 
 	return !socket || socket->src_port != bpf_ntohs(key->local_port);
 }
 
-struct plain_headers {
-	union {
-		struct ipv6hdr ipv6;
-		struct {
-			__u8 pad[sizeof(struct ipv6hdr) - sizeof(struct iphdr)];
-			struct iphdr ip;
-		};
-	};
-	struct l4_header l4;
-} __attribute__((aligned(8)));
-
-/* Read the headers of a packet, whatever its link layer is. If it is too short for TCP, the flags
- * are those of a SYN, which the fast path does not accept. */
-static __always_inline bool load_plain(struct __sk_buff *ctx, struct plain_headers *headers,
-				       __u32 ip_bytes)
+/* Return true if a packet with these headers passes. The two flags must be constants. */
+static __always_inline bool headers_pass(struct __sk_buff *ctx, const void *headers, bool is_ipv6,
+					 bool is_leaving)
 {
-	void *to = (void *)&headers->l4 - ip_bytes;
-
-	if (!bpf_skb_load_bytes_relative(ctx, 0, to, ip_bytes + TCP_HEADER_BYTES,
-					 BPF_HDR_START_NET))
-		return true;
-	headers->l4.tcp_flags = TCP_SYN;
-	return !bpf_skb_load_bytes_relative(ctx, 0, to, ip_bytes + L4_PORTS_BYTES,
-					    BPF_HDR_START_NET);
-}
-
-/* Return true if an IP packet passes without the general path. `is_leaving` must be a constant. */
-static __always_inline bool passes_fast(struct __sk_buff *ctx, bool is_leaving)
-{
+	const struct ipv6hdr *ipv6 = headers;
+	const struct iphdr *ip = headers;
+	const struct l4_header *l4 = headers + (is_ipv6 ? sizeof(*ipv6) : sizeof(*ip));
 	struct nat_key key = {};
 	struct address *source = is_leaving ? &key.local : &key.remote;
 	struct address *destination = is_leaving ? &key.remote : &key.local;
-	bool is_ipv6 = ctx->protocol == bpf_htons(ETH_P_IPV6), is_opening;
-	struct plain_headers headers;
+	bool is_opening;
 
 	if (is_ipv6) {
-		if (!load_plain(ctx, &headers, sizeof(headers.ipv6)))
-			return false;
-		copy_address(source, (const void *)&headers.ipv6.saddr);
-		copy_address(destination, (const void *)&headers.ipv6.daddr);
+		copy_address(source, (const void *)&ipv6->saddr);
+		copy_address(destination, (const void *)&ipv6->daddr);
 		if (is_ipv4(source))
 			return false;
-		key.protocol = headers.ipv6.nexthdr;
+		key.protocol = ipv6->nexthdr;
 	} else {
-		if (!load_plain(ctx, &headers, sizeof(headers.ip)) ||
-		    *(const __u8 *)&headers.ip != IPV4_NO_OPTIONS ||
-		    headers.ip.frag_off & bpf_htons(MORE_FRAGMENTS | FRAGMENT_OFFSET))
+		if (*(const __u8 *)ip != IPV4_NO_OPTIONS ||
+		    ip->frag_off & bpf_htons(MORE_FRAGMENTS | FRAGMENT_OFFSET))
 			return false;
-		map_ipv4(source, headers.ip.saddr);
-		map_ipv4(destination, headers.ip.daddr);
-		key.protocol = headers.ip.protocol;
+		map_ipv4(source, ip->saddr);
+		map_ipv4(destination, ip->daddr);
+		key.protocol = ip->protocol;
 	}
 	if (!has_ports(key.protocol))
 		return false;
-	key.local_port = is_leaving ? headers.l4.source_port : headers.l4.destination_port;
-	key.remote_port = is_leaving ? headers.l4.destination_port : headers.l4.source_port;
+	key.local_port = is_leaving ? l4->source_port : l4->destination_port;
+	key.remote_port = is_leaving ? l4->destination_port : l4->source_port;
 	if (!is_ipv6 && is_tunnel_frame(ctx, &key, is_leaving))
 		return true;
-	is_opening = key.protocol == IPPROTO_TCP && has_opening_flags(headers.l4.tcp_flags);
+	is_opening = key.protocol == IPPROTO_TCP && has_opening_flags(l4->tcp_flags);
 	if (is_leaving && ctx->ingress_ifindex > LOOPBACK_IFINDEX)
 		return (key.protocol == IPPROTO_TCP && !is_opening) || !is_own_address(source) ||
 		       (!is_opening && is_cached(ctx, &key, HOST_PATH_FORWARDED));
 	return !is_opening &&
 	       is_cached(ctx, &key, is_leaving ? HOST_PATH_LEAVING : HOST_PATH_ARRIVING);
+}
+
+/* Return true if data starts with an Ethernet header. On a device without one, the sender could put
+ * the EtherType into its address, so the data must also be invalid as an IP header. */
+static __always_inline bool is_surely_ethernet(struct __sk_buff *ctx, const struct ethhdr *data,
+					       bool is_ipv6)
+{
+	const struct ipv6hdr *ipv6 = (const void *)data;
+	const struct iphdr *ip = (const void *)data;
+
+	return data->h_proto == bpf_htons(is_ipv6 ? ETH_P_IPV6 : ETH_P_IP) &&
+	       (ip->version != (is_ipv6 ? 6 : 4) ||
+		bpf_ntohs(is_ipv6 ? ipv6->payload_len : ip->tot_len) > ctx->len);
+}
+
+/* Return true if a packet of one family passes, whatever its link layer is. If it is too short for
+ * TCP, it gets the flags of a SYN, which the fast path does not accept. */
+static __always_inline bool passes_in_family(struct __sk_buff *ctx, bool is_ipv6, bool is_leaving)
+{
+	__u8 copy[sizeof(struct ipv6hdr) + TCP_HEADER_BYTES] __attribute__((aligned(8)));
+	__u32 l4 = is_ipv6 ? sizeof(struct ipv6hdr) : sizeof(struct iphdr);
+	const struct ethhdr *ethernet = frame_bytes(ctx, ETH_HLEN + l4 + TCP_HEADER_BYTES);
+
+	if (likely(ethernet && is_surely_ethernet(ctx, ethernet, is_ipv6)))
+		return headers_pass(ctx, ethernet + 1, is_ipv6, is_leaving);
+	if (bpf_skb_load_bytes_relative(ctx, 0, copy, l4 + TCP_HEADER_BYTES, BPF_HDR_START_NET)) {
+		if (bpf_skb_load_bytes_relative(ctx, 0, copy, l4 + L4_PORTS_BYTES,
+						BPF_HDR_START_NET))
+			return false;
+		copy[l4 + TCP_FLAGS_OFFSET] = TCP_SYN;
+	}
+	return headers_pass(ctx, copy, is_ipv6, is_leaving);
+}
+
+static __always_inline bool passes_fast(struct __sk_buff *ctx, bool is_leaving)
+{
+	return likely(ctx->protocol == bpf_htons(ETH_P_IP))
+		   ? passes_in_family(ctx, false, is_leaving)
+		   : passes_in_family(ctx, true, is_leaving);
 }
 
 /* These two are not inlined, so that their stack is free for the general path. */
