@@ -117,7 +117,7 @@ groups:
           summary: "A policy does not fit into the BPF maps on {{ $labels.instance }}."
           description: The pods keep their previous policy, or are locked down. Select fewer peers or ports, or raise the agent's setting maps.policy.
       - alert: CiliaHostPolicyNotEnforced
-        expr: sum without (state) (cilia_host_firewall_state{state!~"Open|Confirmed"}) > 0
+        expr: sum by (instance) (cilia_host_firewall_state{state!~"Open|Confirmed"}) > 0
         for: 10m
         labels: {severity: warning}
         annotations:

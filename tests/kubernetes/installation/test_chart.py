@@ -107,6 +107,15 @@ def test_host_firewall_helm_values_reach_the_agent_and_the_policy_component(apis
     assert (policy.host_firewall, policy.host_confirmation, policy.http_normalize_path) == (True, "manual", False)
 
 
+def test_agent_with_a_host_firewall_learns_the_kubelets_api_server(apiserver: ApiServer) -> None:
+    objects = render(apiserver, values(hostFirewall={"enabled": True}, apiServers=[], controlPlane=[]))
+    pod = objects["DaemonSet/cilia-agent"]["spec"]["template"]["spec"]
+    agent = pod["containers"][0]
+    for listed in (pod["initContainers"], pod["volumes"], agent["volumeMounts"]):
+        assert "api-server" in [each["name"] for each in listed]
+    assert "</api-server/urls" in agent["command"][-1]
+
+
 def test_http_path_normalisation_helm_value_reaches_only_policy_component(apiserver: ApiServer) -> None:
     objects = render(apiserver, values(envoy={"httpNormalizePath": False}))
     told = [name for name, _, each in containers(objects) if "HTTP_NORMALIZE_PATH" in str(each.get("env"))]

@@ -16,10 +16,12 @@ from cilia.contracts.host_policy import (
     HostState,
     InspectHost,
 )
+from cilia.diagnostics.metrics import Metrics
 from cilia.errors import Refused, Unavailable
 from cilia.process.lifecycle import Loop
 from cilia.rpc.calls import Calls
 from services.agent.config import Config
+from services.agent.security.host_firewall.metrics import register_state
 from services.agent.subsystem import Subsystem
 
 log = logging.getLogger(__name__)
@@ -42,6 +44,10 @@ class DisabledHostFirewall(Subsystem):
     def loops(self) -> dict[str, Loop]:
         """Return a loop only if the node has had a host policy."""
         return {"host firewall": self._withdraw} if self._file.exists() else {}
+
+    def register_metrics(self, metrics: Metrics) -> None:
+        """Register the gauge of the state."""
+        register_state(metrics, lambda: HostState.OPEN)
 
     async def _inspect(self, _request: InspectHost) -> HostFirewall:
         return HostFirewall(is_enabled=False)

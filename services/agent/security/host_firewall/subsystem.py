@@ -38,6 +38,7 @@ from services.agent.network.ipcache.subsystem import IpcacheSubsystem
 from services.agent.network.mesh.subsystem import MeshSubsystem
 from services.agent.network.node.subsystem import NodeSubsystem
 from services.agent.security.host_firewall.connections import read_sockets
+from services.agent.security.host_firewall.metrics import register_state
 from services.agent.security.host_firewall.reconciler import FirewallReconciler
 from services.agent.security.host_firewall.reports import Reports
 from services.agent.security.host_firewall.saved import read_saved
@@ -127,11 +128,7 @@ class HostFirewallSubsystem(Subsystem):
 
     def register_metrics(self, metrics: Metrics) -> None:
         """Register the gauge of the state."""
-        metrics.gauges(
-            "cilia_host_firewall_state",
-            "1 for the current state of the node's host policy, and 0 for the other states",
-            lambda: [({"state": each.value}, int(each is self._report.state)) for each in HostState],
-        )
+        register_state(metrics, lambda: self._report.state)
 
     def _on_realised(self, subjects: Iterable[Identity]) -> None:
         if any(map(is_host_version, subjects)):

@@ -3,6 +3,9 @@
 import pytest
 
 from cilia.contracts.agent import AwaitPolicy, EndpointState, PolicyEnforced, RuleNeeds
+from cilia.contracts.host_policy import HOST_VERSIONS
+from cilia.contracts.ids import Identity
+from cilia.contracts.tables import SubjectKey
 from cilia.errors import Refused
 from tests.unit.agent.api.test_calls import Setting
 from tests.unit.agent.loops import running, until
@@ -79,3 +82,16 @@ async def test_wait_for_policy_fails_with_reason_during_map_overflow_lockdown(ag
         agent.resolve(6, web=many(2), db=many(3))
         await until(lambda: any(each.get(WEB) == 6 for each in agent.acknowledged))
         assert await api.call("policy-wait", AwaitPolicy(6, 30)) == PolicyEnforced()
+
+
+@pytest.mark.parametrize("entries", [0, 20], ids=["unknown", "too large"])
+async def test_host_version_keeps_its_entries_and_is_never_locked_down(entries):
+    version = Identity(HOST_VERSIONS.start)
+    agent = Agent(FakePolicyMaps({1: (version, left(many(2)))}, capacity=10))
+    agent.reconciler.locks_down = True
+    agent.reconciler.ensure(version)
+    async with running(*agent.loops):
+        rows = {SubjectKey(version, key): entry for key, entry in many(entries).items()}
+        agent.table.commit(rows, (), sequence=5, shard=str(version))
+        await until(lambda: agent.acknowledged or agent.reconciler.refused)
+        assert (agent.in_force(version), agent.reconciler.locked_down) == (many(2), [])
