@@ -4,6 +4,7 @@ A layer is a kind of group, so the engine tracks its peers and computes its diff
 way as for merged entries. See :mod:`cilia.contracts.shared_rules`.
 """
 
+from collections import Counter
 from collections.abc import Set
 from functools import lru_cache
 from typing import Final, NamedTuple
@@ -87,6 +88,7 @@ class Layer(BaseGroup):
         has_dns, has_layer7 = any(rule.dns for rule, _ in rules), any(rule.layer7 for rule, _ in rules)
         has_tiers = any(bound.spec.tier for bound in key.specs)
         self._extent = -1, Extent(0, 0, sum(each.matches for each in specs), has_dns, has_layer7, has_tiers)
+        self._matches = _count_matches(key.specs, encoded) if has_tiers else None
         selections = frozenset(each for bound in key.specs for each in bound.peer_selections)
         super().__init__(Criteria(selections, bool(self._named), by_cluster=True), fixed)
 
@@ -96,7 +98,11 @@ class Layer(BaseGroup):
         if self._extent[0] != self.classes.moves:
             layout = self.lay_out(self.classes.present)
             peers = sum(map(self.classes.sizes.__getitem__, layout.rows))
-            self._extent = self.classes.moves, self._extent[1]._replace(peers=peers, classes=len(layout.sets))
+            extent = self._extent[1]._replace(peers=peers, classes=len(layout.sets))
+            if counts := self._matches:  # tiers have many specs, of which few select any one peer
+                of_classes = (sum(map(counts.__getitem__, each.selections)) for each in self.classes.present)
+                extent = extent._replace(matches=counts[None] + max(of_classes, default=0))
+            self._extent = self.classes.moves, extent
         return self._extent[1]
 
     def has_rows(self, peers: PeerClass) -> bool:
@@ -143,6 +149,16 @@ def _listed_selections(peers: PeerClass) -> Set[Selection]:
             each for each in peers.selections if each.selector.is_remote_only or not tests_only_cluster(each.selector)
         }
     return peers.selections
+
+
+def _count_matches(specs: Set[BoundSpec], encoded: EncodedSpecs) -> Counter[Selection | None]:
+    """Return an upper bound of each selector's matches. None stands for any peer."""
+    counts = Counter[Selection | None]()
+    for bound in specs:
+        is_for_any = any(peers is None or rule.fqdns for rule, peers in bound.peers)
+        for each in (None,) if is_for_any else set(bound.peer_selections):
+            counts[each] += encoded[bound].matches
+    return counts
 
 
 def _encode(bound: BoundSpec) -> _EncodedSpec:

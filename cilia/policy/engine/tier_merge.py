@@ -93,7 +93,8 @@ class TierMerge:
         self.any_peer = learning | kept | encode_outcomes(self._of_any)
         self.context: Hashable = (
             *map(frozenset, (self._steps[None], self._below.items(), self._directions)),
-            *(key.open_ingress, key.open_egress, *self._isolating.values()),
+            *(key.open_ingress, key.open_egress),
+            *((egress, self._isolating[egress]) for egress in sorted(self._with_baseline)),
         )
 
     def _index_spec(self, bound: BoundSpec) -> None:
