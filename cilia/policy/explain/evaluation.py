@@ -144,6 +144,9 @@ class Evaluator:
         if (step := tiers.baseline.deciding) and step.names and not tiers.admin.deciding:
             # The data plane audits no flow that a name accepts.
             applying = self.rules_for(subject).enforced or self.rules_for(subject)
+            applying = applying._replace(
+                rules=tuple(each for each in applying.rules if each[1].layer7 or not each[1].fqdns)
+            )
             verdict = self._evaluate_rules(applying, subject, peer, packet, egress=egress, tiers=tiers)
             is_only_proxied = verdict.proxied and not verdict.lifted_by
             if verdict.allowed and (verdict.reaches_baseline or (is_only_proxied and not applying.isolated_by[egress])):

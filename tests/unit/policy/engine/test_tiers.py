@@ -2,6 +2,7 @@ from functools import partial
 
 import pytest
 
+from cilia.commands.policy.views import _format_verdict
 from cilia.contracts.identities import Reserved
 from cilia.contracts.layer7 import Unmatched
 from cilia.policy.engine.events import EndpointsChanged
@@ -145,3 +146,10 @@ def test_domain_names_learn_from_lookups_without_allowing_any():
     query = partial(StateLookup(client.entries).decide_query, client.find("db").identity, protocol=17, port=53)
     assert [query(name=each).allowed for each in ("a.test", "b.test")] == [False, True]
     assert not client.to("web", port=53).allowed
+
+
+def test_endpoint_listing_describes_tiered_entries():
+    rules = ("Pass", pods("db")), ("Accept", {"domainNames": ["a.test"]}), ("Deny", {"networks": ["0.0.0.0/0", "::/0"]})
+    entries = Client(tiered(*rules), tenant(egress=[{}])).entries
+    shown = {_format_verdict(key, entry) for key, entry in entries.items() if key.egress}
+    assert shown == {"allow name list 1, else deny", "name list 1", "learn names", "deny by default"}
