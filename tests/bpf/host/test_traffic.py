@@ -12,7 +12,9 @@ from cilia.abi.enums import DropReason
 from laboratory.datapath import rig
 from laboratory.datapath.packets import tcp, udp
 from laboratory.datapath.rig import EGRESS, INGRESS, NODE, OTHER_NODE, A, R, W
-from tests.bpf.host.machine import HOST, open_socket
+from laboratory.datapath.talk import TCPS
+from laboratory.service_maps import service_view, set_services
+from tests.bpf.host.machine import HOST, configure, open_socket
 
 DATAGRAM = socket.SOCK_DGRAM
 
@@ -96,3 +98,19 @@ def test_denied_connection_is_reset_if_denials_have_responses(machine, monkeypat
         ran = machine.run("host_egress", tcp(HOST, W))
     frame = Ether(ran.packet)
     assert (ran.retval, frame.payload.dst, frame[TCP].flags) == (rig.TC_ACT_REDIRECT, NODE, "RA")
+
+
+def test_service_backend_in_the_host_needs_a_rule_for_its_own_port(machine):
+    talk = TCPS[0]
+    set_services(machine.node.objects, service_view([NODE]))
+    machine.allow(INGRESS, 6, talk.frontend.port)
+    with open_socket(machine.inside, NODE, talk.remote.port) as server, open_socket(machine.world, W.address) as client:
+        configure(machine.world, f"route replace {talk.frontend.address} via {NODE} dev beyond onlink")
+        server.listen()
+        client.setblocking(False)
+        client.connect_ex((talk.frontend.address, talk.frontend.port))
+        assert machine.await_drop(client.getsockname()[1]).port[1] == talk.remote.port
+        machine.allow(INGRESS, 6, talk.remote.port)
+        with server.accept()[0] as accepted:
+            assert accepted.getpeername() == client.getsockname()
+    set_services(machine.node.objects)

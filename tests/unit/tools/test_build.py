@@ -59,7 +59,12 @@ def test_build_target_is_stale_once_a_source_is_newer(
 
 def test_bpf_object_is_recompiled_only_when_source_changes(tree: Path) -> None:
     target = tree / OBJECTS / "one.o"
+    for path, text in (("bpf/one.c", f'#include "lib/b.h"\n{PROGRAM}'), ("bpf/lib/b.h", '#include "lib/a.h"\n')):
+        (tree / path).write_text(text)
+        touch(tree / path, 1000)
     assert build_objects(tree) == [target]
+    touch(target, 2000)
+    touch(tree / "bpf/lib/unused.h", 3000)
     assert build_objects(tree) == []
     for source in ("bpf/one.c", "bpf/lib/a.h", "tools/build.py"):
         touch(target, 2000)
