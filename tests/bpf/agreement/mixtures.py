@@ -29,6 +29,8 @@ from cilia.policy.observed.comparison import compare
 from cilia.policy.observed.evaluator import FlowEvaluator
 from cilia.policy.observed.flows import ObservedFlow
 from cilia.policy.simulate.cluster import build_cluster
+from laboratory.cluster_policies import ALL_ADDRESSES, ALL_PODS, cluster_policy, egress
+from laboratory.cluster_policies import port as port_of
 from laboratory.datapath.rig import TC_ACT_SHOT, node
 from laboratory.dns.scene import record, response, wire
 from tests.bpf.agreement.campaign import Comparison, Difference
@@ -43,6 +45,17 @@ DEVICES = {pod.address: pod.device for pod in PODS}
 PACKETS = (*(Packet(6, port) for port in (*WEB_PORTS, *WEB_PORTS, 53, 53, 81)), Packet(17, 443), Packet(1, 8))
 LOOKUP = Packet(17, 53)
 ACK = 0x10
+ALLOWED_NAMES = cluster_policy(
+    "names",
+    egress("Pass", ALL_PODS),
+    egress("Accept", ALL_ADDRESSES, port_of(53, "udp")),
+    egress("Accept", {"domainNames": ["a.test"]}, port_of(443)),
+    egress("Deny", {"networks": ["198.51.100.0/24"]}),
+    egress("Accept", {"domainNames": ["a.test", "c.example"]}, port_of(80)),
+    egress("Deny", ALL_ADDRESSES),
+    priority=1,
+)
+"""The usual use of ``domainNames``, which random rules rarely form."""
 
 
 @contextmanager
@@ -74,8 +87,10 @@ class Mixture(Comparison):
     def __init__(self, kernel, seed, encrypts, has_tiers):
         self._pick, self._encrypts = Random(seed), encrypts
         drawn = draw_mixture(self._pick)
-        world = build_cluster(add_tiers(self._pick, drawn) if has_tiers else drawn)
-        super().__init__(kernel, world, f"mixture {seed}, {encrypts=}, {has_tiers=}")
+        if has_tiers:
+            drawn = add_tiers(self._pick, drawn)
+            drawn = structs.replace(drawn, policies=(*drawn.policies, ALLOWED_NAMES)) if seed % 4 == 3 else drawn
+        super().__init__(kernel, build_cluster(drawn), f"mixture {seed}, {encrypts=}, {has_tiers=}")
         self._parties = [each for each in self._parties if each.address not in (*NOBODY, STRANGER)]
         self._resolver = self._outsider(self._pick.choice(OUTSIDERS))
         self._audited = {self._pick.choice(PODS).address}

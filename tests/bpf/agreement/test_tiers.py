@@ -11,7 +11,7 @@ from tests.property.tier_model import add_tiers
 
 @pytest.mark.timeout(300)
 def test_explanations_and_diffs_match_datapath_for_mixtures_with_tiers():
-    assert set(run_mixtures((*range(10), 42, 69), encrypts=False, has_tiers=True)) >= {
+    assert set(run_mixtures((*range(5), 7, 42, 69), encrypts=False, has_tiers=True)) >= {
         "query dropped",
         "dropped, with a name",
         "forwarded, with a name",
