@@ -286,6 +286,12 @@ static __always_inline int leave_by_uplink(struct __sk_buff *ctx)
 	if (!state)
 		return TC_ACT_SHOT;
 	state->parse_verdict = parse(ctx, &state->packet);
+	if (has_host_firewall && overlay_ifindex) {
+		int verdict = tunnel_from_gateway(ctx, &state->packet);
+
+		if (verdict)
+			return end_pipeline(ctx, state, conclude(ctx, state, verdict));
+	}
 	if (is_strict && leaves_in_clear(ctx, state))
 		return drop(ctx, &state->packet, NULL, -DROP_UNENCRYPTED);
 	if (is_strict && relay_mark(ctx))
@@ -322,7 +328,7 @@ int to_uplink(struct __sk_buff *ctx)
 	if (is_l3 ? was_stripped(ctx) || is_left_to_tunnel(ctx, 0, true) || !is_ip(ctx)
 		  : likely(is_left_to_tunnel(ctx, ETH_HLEN, true)))
 		return TC_ACT_UNSPEC;
-	if (!masquerades && !encrypts && ctx->tc_index != FROM_POD_INDEX && !has_external_flows())
+	if (!masquerades && !encrypts && !(has_host_firewall && overlay_ifindex) && ctx->tc_index != FROM_POD_INDEX && !has_external_flows())
 		return TC_ACT_UNSPEC;
 	if (is_l3 && add_ethernet_header(ctx, HOOK_TO_UPLINK))
 		return TC_ACT_SHOT;

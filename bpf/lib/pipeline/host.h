@@ -30,6 +30,7 @@
 #include "lib/parse/icmp.h"
 #include "lib/pipeline/stage.h"
 #include "lib/policy/forwarded.h"
+#include "lib/policy/pod_to_node.h"
 #include "maps/device.h"
 #include "maps/identity.h"
 
@@ -117,6 +118,19 @@ static __always_inline int tunnel_from_host(struct __sk_buff *ctx, const struct 
 	if (!destination.tunnel)
 		return destination.has_no_node ? -DROP_NO_REMOTE_NODE : -DROP_NO_ENDPOINT;
 	return set_tunnel(ctx, source.identity, destination.tunnel);
+}
+
+/* At an uplink, send a packet from this node's gateway to another node through the tunnel; returns
+ * a verdict, or 0 for other packets. Under the host firewall, nodes call remote gateways from their
+ * own address, and their rp_filter expects the reply in the tunnel. */
+__noinline int tunnel_from_gateway(struct __sk_buff *ctx, const struct packet *packet)
+{
+	__be32 node;
+
+	if (!packet || !packet->family || !is_gateway(&packet->source))
+		return 0;
+	node = tunnel_to_node(&packet->destination);
+	return node ? send_by_tunnel(ctx, IDENTITY_HOST, node) : 0;
 }
 
 /* Send a packet from the host's stack to the node of its destination. */

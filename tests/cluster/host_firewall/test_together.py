@@ -21,6 +21,7 @@ from tests.cluster.host_firewall.scene import (
     CLOSED,
     OPEN,
     apps,
+    at,
     broken,
     cidrs,
     connect,
@@ -101,6 +102,7 @@ async def test_host_policy_and_tiers_hold_with_bgp_dsr_and_ufw_while_encryption_
             [(a, node, CLOSED), (scene.peer, node, OPEN), (world, node, OPEN), (a, b, CLOSED), (b, a, CLOSED)],
         )
         await expect(denied=[(a, node, ADMIN_DENIED), (a, world, ADMIN_DENIED), (a, node, UFW_DENIED)])
+        await expect([(scene.peer, at(b.endpoint.gateway, b.endpoint.gateway_ipv6), CLOSED), (node, a, OPEN)])
         assert sources_seen(network.site, dsr) == set(world.addresses)
         assert sources_seen(network.site, snat) - set(world.addresses)
         lasting.extend(connect(a, node, listeners))
