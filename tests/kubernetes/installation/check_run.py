@@ -83,7 +83,7 @@ class CheckRun:
     async def is_stored(self, resource: Resource, key: str) -> bool:
         """Tell whether an object's owner has it."""
         keys, own = Keys(self.stage.cluster), f"{resource.kind}/{key if '/' in key else f'/{key}'}"
-        return any([await self.stage.kvstore.get(prefix + own) for prefix in (keys.policies, keys.services)])
+        return any([await self.stage.kvstore.get(each) for each in (keys.policy(own), keys.services + own)])
 
     async def _call(self, request: Request) -> Json:
         with suppress(NotFound):
