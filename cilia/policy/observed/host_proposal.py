@@ -5,7 +5,7 @@ rules only if the user names their port or their network.
 """
 
 from collections.abc import Iterable, Iterator, Mapping, Sequence, Set
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from ipaddress import ip_network
 from typing import Final
 
@@ -88,7 +88,9 @@ def generate_for_nodes(
         made = make_policies(flows, wanted, max_prefixes=limit, home=home)
         spec[direction] = made[0]["spec"][direction] if made else [{}]
     policy = {"apiVersion": "cilium.io/v2", "kind": "CiliumClusterwideNetworkPolicy", "metadata": {"name": name}}
-    proof = verify_policies([policy | {"spec": spec}], flows, wanted, home).proof
+    implied = [*_implied_by_trust(flows, wanted.trusted)]
+    proof = verify_policies([policy | {"spec": spec}], flows + implied, wanted, home).proof
+    proof = structs.replace(proof, kept=proof.kept - len(implied))
     if public := [{"fromEntities": ["world"], **ports} for ports in build_ports(wanted.public)]:
         spec["ingress"] = [*filter(None, spec["ingress"]), *public]
     notes = [line for reason, some in sorted(left_out.items()) for line in _describe_left_out(reason, some)]
@@ -101,15 +103,28 @@ def _as_one_node(flows: Iterable[RecordedFlow], wanted: NodeFilter, node: Record
     """Yield the nodes' flows as those of one node. A trusted network replaces its addresses."""
     node = structs.replace(node, labels=(Reserved.HOST.label,))
     for flow in flows:
-        verdict = flow.verdict
-        if verdict is PolicyVerdict.AUDITED:  # it names a policy only if a deny rule matched
-            verdict = PolicyVerdict.DENIED if flow.policy and not flow.isolated_by else PolicyVerdict.ALLOWED
-        if wanted.admits(source := flow.source):
-            yield structs.replace(flow, source=node, verdict=verdict)
+        verdict = PolicyVerdict.ALLOWED if flow.verdict is PolicyVerdict.AUDITED else flow.verdict
+        if wanted.admits(flow.source):
+            yield structs.replace(flow, source=node, destination=_without_family(flow.destination), verdict=verdict)
         elif wanted.admits(flow.destination):
+            source = _without_family(flow.source)
             if network := _find_network(source, wanted.trusted):
                 source = structs.replace(source, address=str(network))
             yield structs.replace(flow, source=source, destination=node, verdict=verdict)
+
+
+def _without_family(end: RecordedPeer) -> RecordedPeer:
+    """Give an external address the same labels, whether or not a policy had a CIDR for it."""
+    has_family = end.labels in ((Reserved.WORLD_IPV4.label,), (Reserved.WORLD_IPV6.label,))
+    return structs.replace(end, labels=(Reserved.WORLD.label,)) if has_family else end
+
+
+def _implied_by_trust(flows: Sequence[ObservedFlow], trusted: Sequence[Prefix]) -> Iterator[ObservedFlow]:
+    """Yield the inbound flows that the node's destinations may open because they are trusted."""
+    servers = {flow.destination for flow in flows if _find_network(flow.destination, trusted)}
+    for flow in flows:
+        if flow.passed and (network := _find_network(flow.source, trusted)):
+            yield from (replace(flow, source=each) for each in servers if _find_network(each, [network]))
 
 
 def _find_network(end: RecordedPeer, networks: Iterable[Prefix]) -> Prefix | None:

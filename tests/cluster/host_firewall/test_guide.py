@@ -63,7 +63,7 @@ async def test_guide_turns_recorded_traffic_into_a_firewall_without_the_scanner(
     unused = [(pod, node, CLOSED), (other, node, OPEN), (node, world, CLOSED), (world, node, OPEN)]
     async with echoing([node, world], tcp=(OPEN, CLOSED, HTTPS)):
         reader.next_block()
-        with dnsmasq(world, tmp_path / "log", f"--address=/test/{world.ipv4}"):
+        with dnsmasq(world, tmp_path / "log", "--local-ttl=600", f"--address=/test/{world.ipv4}"):
             assert run_in(node, "dig", "+short", f"@{world.ipv4}", NAME).strip() == world.ipv4
         assert session.works()
         await expect([*used, (world, at(node.ipv6), OPEN)])
@@ -84,7 +84,7 @@ async def test_guide_turns_recorded_traffic_into_a_firewall_without_the_scanner(
     reader.check_explanations(used, "allowed")
     reader.check_explanations(unused, "denied")
     assert reader.next_block().count("DENIED") == 2
-    drops = f"cilia monitor --last 1 --verdict dropped --node node1 --to-port {OPEN}"
+    drops = f"cilia monitor --last 1 --drops --node node1 --to-port {OPEN}"
     assert "host-node1" in reader.run(drops).stdout
     flow = json.loads(reader.run(f"{drops} -o jsonpb").stdout.splitlines()[-1])["flow"]
     assert (flow["traffic_direction"], flow["destination"]["labels"]) == ("INGRESS", ["reserved:host"])

@@ -31,7 +31,9 @@ def outside(address: str, *names: str) -> RecordedPeer:
 
 
 def flow(source: RecordedPeer, destination: RecordedPeer, port: int, **fields: Any) -> RecordedFlow:
-    return replace(RecordedFlow(source, destination, "TCP", port, PolicyVerdict.AUDITED, bool(source.node)), **fields)
+    return replace(
+        RecordedFlow(source, destination, "TCP", port, PolicyVerdict.AUDITED, bool(source.node), "record"), **fields
+    )
 
 
 def propose(*flows: RecordedFlow, **wanted: Any) -> Proposal:
@@ -55,14 +57,32 @@ def test_public_sources_become_rules_only_if_trusted_or_on_a_public_port() -> No
     assert chosen.notes[1:] == ("  22/TCP from 2001:db8::7",)
 
 
+def test_trusted_client_can_also_be_the_resolver_and_a_named_server() -> None:
+    server = outside("192.0.2.7", "deb.example.com")
+    flows = (
+        flow(replace(server, labels=("reserved:world-ipv4",), names=()), N1, 22),
+        flow(N1, server, 53, protocol="UDP"),
+        flow(N1, server, 53, protocol="UDP", query="deb.example.com"),
+        flow(N1, server, 443),
+    )
+    (policy,) = propose(*flows, trusted=(ip_network("192.0.2.0/24"),)).policies
+    evaluator = FlowEvaluator([each.policy for each in parse_policies(msgspec.json.encode(policy).decode())])
+    assert compare(merge_flows(flows), None, evaluator).still_allowed.flows == len(flows)
+
+
 def test_many_private_clients_do_not_open_a_port_to_the_world() -> None:
     (rule,) = ingress_of(propose(*(flow(outside(f"10.9.{each}.1"), N1, 22) for each in range(9))))
     assert len(rule["fromCIDR"]) == 9
 
 
-def test_closed_ports_audited_deny_rules_and_other_nodes_give_no_rule() -> None:
+def test_closed_ports_denied_flows_and_other_nodes_give_no_rule() -> None:
     client = outside("10.9.0.1")
-    flows = flow(client, N1, 22), flow(client, N1, 23), flow(client, N1, 24, policy="deny"), flow(client, N2, 25)
+    flows = (
+        flow(client, N1, 22),
+        flow(client, N1, 23),
+        flow(client, N1, 24, verdict=PolicyVerdict.DENIED),
+        flow(client, N2, 25),
+    )
     found = propose(*flows, listening={(6, 22), (6, 24), (6, 25)})
     assert ingress_of(found) == [on_port(22, fromCIDR=["10.9.0.1/32"])]
     assert found.notes == ("LEFT OUT, because no program listens on the port:", "  23/TCP from 10.9.0.1")
