@@ -21,9 +21,10 @@ from laboratory.faults.firewalls import set_firewall
 from laboratory.policies import Policies
 from laboratory.rounds import Rounds
 
-ROUNDS: Final = 72
+ROUNDS: Final = 288
 """Rounds of inbound traffic. The other paths get a third."""
-SECONDS: Final = 0.05
+SECONDS: Final = 0.015
+"""Turns are short, because the speed of a shared CPU changes within a tenth of a second."""
 NODES: Final = {"policy": "node1", "open": "node2", "nftables": "node3"}
 PEER_NODE: Final = "node4"
 INBOUND: Final = "host_policy"

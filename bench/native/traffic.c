@@ -173,7 +173,7 @@ static int tcp_connect(const struct run *run)
 static int goes_on(struct run *run, uint64_t now)
 {
 	if (!run->started_ns) {
-		run->started_ns = now + WARM_UP_NS;
+		run->started_ns = now + (run->duration_ns < WARM_UP_NS ? run->duration_ns : WARM_UP_NS);
 	} else if (now >= run->started_ns && !run->cpu_before_ns) {
 		checked(write(STDOUT_FILENO, "measuring\n", 10), "say so");
 		run->cpu_before_ns = cpu_ns(run);
