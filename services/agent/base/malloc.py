@@ -9,6 +9,7 @@ import gc
 from typing import Final
 
 from cilia.concurrency.backoff import Backoff
+from cilia.datapath.map_types import kernel_btf
 
 M_TRIM_THRESHOLD: Final = -1
 M_MMAP_THRESHOLD: Final = -3
@@ -40,6 +41,7 @@ async def trim_heap() -> None:
     """Release free pages, often after the start and rarely later, until cancelled."""
     backoff = Backoff(FIRST_TRIM_SECONDS, MAX_TRIM_SECONDS)
     while True:
+        kernel_btf.cache_clear()  # only needed while maps are being opened
         if hasattr(_libc, "malloc_trim"):
             _libc.malloc_trim(ctypes.c_size_t(0))
         await backoff.sleep()

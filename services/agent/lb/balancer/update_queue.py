@@ -6,7 +6,10 @@ maps. Few decoded records are therefore in memory at any time.
 
 from collections import defaultdict, deque
 from collections.abc import Callable, Generator, Iterable, Iterator
+from itertools import chain, groupby
 from typing import Final, TypeVar
+
+import msgspec
 
 from cilia.contracts.services import BACKENDS, SERVICES, Backend, BackendKey, Service, shard_of
 from cilia.table.shard import Change
@@ -19,6 +22,8 @@ V = TypeVar("V")
 Decode = Callable[[tuple[bytes, ...]], Iterable[Iterable[tuple[K, V]]]]
 Search = Generator[bool, None, set[str]]
 Feed = Callable[[dict[K, V], Iterable[K]], None]
+_encode = msgspec.msgpack.Encoder().encode
+_decode_backends = msgspec.msgpack.Decoder(list[tuple[BackendKey, Backend]]).decode
 
 
 class UpdateQueue:
@@ -96,13 +101,16 @@ class UpdateQueue:
         self, search: Search | None, blocks: Iterable[Iterable[tuple[BackendKey, Backend]]]
     ) -> Iterator[bool]:
         known = (yield from search) if search else set()
-        services = defaultdict[str, dict[BackendKey, Backend]](dict, {name: {} for name in known})
+        # A Service's rows may be in any block. They wait encoded, because a decoded shard takes
+        # megabytes, which Python cannot return once lasting objects lie among them.
+        services = defaultdict[str, list[bytes]](list, {name: [] for name in known})
         for block in blocks:
-            for key, backend in block:
-                services[key.service][key] = backend
+            for name, rows in groupby(block, lambda row: row[0].service):
+                services[name].append(_encode(list(rows)))
             yield True
         while services:
-            self._directory.replace_backends(*services.popitem())
+            name, parts = services.popitem()
+            self._directory.replace_backends(name, dict(chain.from_iterable(map(_decode_backends, parts))))
             yield False
 
 

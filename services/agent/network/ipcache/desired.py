@@ -236,7 +236,7 @@ class Ipcache:
             if address in old:
                 self._hosts.remove(address, name)
             if address in new:
-                self._hosts.add(address, name)
+                self._hosts.add(self._inherited_address(address), name)
             self._update(Prefix(address))
 
     def feed_prefixes(self, upserts: Mapping[str, PrefixRow], removes: Iterable[str]) -> None:

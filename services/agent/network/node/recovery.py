@@ -63,6 +63,8 @@ class RecoverySubsystem(Subsystem):
         self._directory, self._node, self._bus, self._published = directory, node, node.bus, published
         self._bus.checkpoint = self._offered = _read(directory / CHECKPOINT_FILE, Checkpoint)
         self._known = _read(directory / SOURCES_FILE, _SavedState)
+        self._shares_names = False
+        """The nodes' names are the table's strings, not copies that were read from the file."""
         self._unsaved, self._unverified = Wakeup(), Wakeup()
         self._urgent = Wakeup()
         """Set when more than the checkpoint's revision is unsaved."""
@@ -136,10 +138,15 @@ class RecoverySubsystem(Subsystem):
     def _feed_nodes(self, *_: object) -> None:
         tables, known = self._node.tables, self._known.nodes
         rows = tables.nodes.rows(ONE_SHARD)
-        if not tables.node_feed.has_more and rows.keys() != known:
+        if tables.node_feed.has_more:
+            return
+        if rows.keys() != known:
             self._known = replace(self._known, nodes=frozenset(rows), nodes_revision=tables.nodes.sequence(ONE_SHARD))
             self._urgent.set()
             self._unsaved.set()
+        elif not self._shares_names:
+            self._known = replace(self._known, nodes=frozenset(rows))
+        self._shares_names = True
 
     async def _report(self, request: AskRecovery) -> NodeRecovery:
         self._rejoin_if_restored(request.history)

@@ -146,7 +146,7 @@ async def open_routes(
     sources: dict[int, str] = {}
     table = await worker.run(RouteTable)
     try:
-        applied = await worker.run(table.read)
+        table.known = applied = await worker.run(table.read)
         routes = routes_for(config, devices, sources)
         yield RouteReconciler(routes, sources, table, applied, worker.run, nodes_complete=nodes_complete)
     finally:

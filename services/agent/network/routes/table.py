@@ -8,7 +8,7 @@ import errno
 import os
 import socket
 import struct
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping
 from ipaddress import ip_address, ip_network
 from typing import Final
 
@@ -36,6 +36,8 @@ class RouteTable:
 
     def __init__(self) -> None:
         self._netlink = RtNetlink()
+        self.known: Iterable[Network] = ()
+        """Networks in memory. :meth:`read` returns these objects instead of thousands of copies."""
 
     def close(self) -> None:
         """Close the netlink socket. The routes remain."""
@@ -44,12 +46,13 @@ class RouteTable:
     def read(self) -> dict[Network, Route]:
         """Return the IPv4 and IPv6 routes that have Cilia's protocol number."""
         found: dict[Network, Route] = {}
+        known = {each: each for each in list(self.known)}  # another thread changes them
         for family in FAMILIES.values():
             request = RTMSG.pack(family, 0, 0, 0, RT_TABLE_MAIN, PROTOCOL, 0, 0, 0)
             for payload in self._netlink.dump(RTM_GETROUTE, request):
                 if payload[5] == PROTOCOL:
                     network, route = _parse(payload)
-                    found[network] = intern_route(route)
+                    found[known.get(network, network)] = intern_route(route)
         return found
 
     def write(self, changes: Mapping[Network, Route | None]) -> WriteResult[Network]:

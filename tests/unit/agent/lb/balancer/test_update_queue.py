@@ -3,6 +3,7 @@
 import asyncio
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
+from unittest.mock import Mock
 
 from cilia.contracts.services import BACKENDS, SERVICES, SHARDS
 from cilia.table.publisher import TablePublisher
@@ -76,3 +77,14 @@ async def test_service_delta_is_applied_after_pending_snapshot() -> None:
         moved = service_view(["10.1.0.3"], "a/1")
         tables.backends.commit(6, moved.backends, tuple(VIEWS["a/1"].backends))
         assert await tables.sync() == VIEWS | {"a/1": moved}
+
+
+def test_snapshot_joins_backends_that_are_scattered_over_blocks() -> None:
+    directory = ServiceDirectory()
+    directory.feed_services({name: view.service for name, view in VIEWS.items()}, ())
+    intake, blocks = UpdateQueue(directory), zip(*(view.backends.items() for view in VIEWS.values()), strict=True)
+    intake.put_backends(Mock(upserts={}, removes=frozenset()), lambda _: blocks)
+    while intake.is_busy:
+        intake.advance(3)
+    directory.flush_changes(len(VIEWS))
+    assert dict(directory.views) == VIEWS
