@@ -14,7 +14,7 @@
 struct hold_key {
 	__u32 prefixlen;        /* 32 for the endpoint, plus the prefix length; 0 holds all */
 	__u32 endpoint;         /* endpoint ID */
-	struct address address; /* an address block of the other node; ::/0 for all nodes */
+	struct address address; /* a block or address of the other node; ::/0 for all nodes */
 };
 
 _Static_assert(sizeof(struct hold_key) == 24, "hold_key");

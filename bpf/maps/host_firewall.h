@@ -2,8 +2,8 @@
 /* Configuration of the host firewall (host.c): the enforced versions, and the flows that no policy
  * can deny.
  *
- * Writer: the agent, as a change of cilia_change. Readers: host.c, and from_uplink and the DNS
- * programs of cilia.c. Lifetime: pinned; outlives the agent. */
+ * Writer: the agent, as a change of cilia_change. Readers: host.c; in cilia.c, from_uplink, the
+ * DNS programs and the holds. Lifetime: pinned; outlives the agent. */
 #pragma once
 
 #include <linux/bpf.h>
@@ -35,6 +35,7 @@ enum guard_peer {
 	GUARD_PEER_NODES = 1,      /* of all clusters */
 	GUARD_PEER_PODS = 2,       /* pods and health endpoints of the local cluster */
 	GUARD_PEER_LOCAL_PODS = 3, /* all of cilia_endpoints */
+	GUARD_PEER_UNHELD = 4,     /* for pods: a server on another node that no hold covers */
 };
 
 enum host_constant {

@@ -310,6 +310,7 @@ class GuardPeer(IntEnum):
     NODES = 1
     PODS = 2
     LOCAL_PODS = 3
+    UNHELD = 4
 
 
 class Hook(IntEnum):

@@ -8,6 +8,7 @@ puts it on *probation*, and reports whether it has confirmed the version or roll
 import zlib
 from collections.abc import Iterable, Set
 from enum import StrEnum
+from hashlib import blake2b
 from ipaddress import ip_address, ip_network
 from typing import Final
 
@@ -16,7 +17,16 @@ import msgspec
 from cilia.contracts.calls import AGENTS, OBSERVERS, Call
 from cilia.contracts.ids import Identity, NodeName, Revision
 from cilia.contracts.messages import AuthoredMessage, Empty, Message, Natural, NodeMessage
-from cilia.contracts.tables import FIRST_PEER_SET, NETWORK_MARK, PolicyKey, PolicyObject, Readers, Row, Table
+from cilia.contracts.tables import (
+    FIRST_PEER_SET,
+    NETWORK_MARK,
+    PolicyKey,
+    PolicyObject,
+    Readers,
+    Row,
+    Table,
+    policy_object_key,
+)
 
 NO_VERSION: Final = Identity(0)
 """The version of a node that no host policy selects. The node is open."""
@@ -27,7 +37,7 @@ VERSION_MARK: Final = PolicyKey(True, NETWORK_MARK.identity, 0, 0, 0)
 the replica does not know the version, and the agent must keep the entries that it has.
 """
 CONFIRM: Final = "cilia.io/confirm"
-"""If this annotation is ``manual``, a user must confirm each change of the object's host rules."""
+"""If this annotation is ``manual``, a user must confirm each change or deletion of the policy."""
 
 
 def is_host_version(subject: int) -> bool:
@@ -165,12 +175,31 @@ class GetHostVersion(Message, frozen=True):
     """The ``next`` of the previous page."""
 
 
+class Part(Row, frozen=True):
+    """A version's reference to the stored copy of a policy or a CIDR group."""
+
+    key: str
+    digest: str
+    specs: tuple[int, ...] = ()
+    """Indexes of the copy's host specs; empty for a group."""
+
+
+def digest_of(row: PolicyObject) -> str:
+    """Return the name under which the copy of an object is stored."""
+    return blake2b(msgspec.json.encode((row.kind, row.name, row.document)), digest_size=16).hexdigest()
+
+
 class VersionPart(Message, frozen=True):
     """A policy or a CIDR group, as it was when a version was made."""
 
     row: PolicyObject
     specs: tuple[int, ...] = ()
     """Indexes of the policy's host specs that belong to the version."""
+
+    @property
+    def reference(self) -> Part:
+        """The version's reference to this part."""
+        return Part(policy_object_key(self.row.kind, "", self.row.name), digest_of(self.row), self.specs)
 
 
 class HostVersionContent(Message, frozen=True):
@@ -181,6 +210,25 @@ class HostVersionContent(Message, frozen=True):
     """The whole cluster was in audit mode."""
     next: int = 0
     """0 on the last page."""
+
+
+class OfferHostVersion(NodeMessage, frozen=True):
+    """``policy.host-offer``: store a version of the caller's report again, if etcd has lost it."""
+
+    node: NodeName
+    report: HostReport
+    version: Identity
+    parts: tuple[Part, ...]
+    audit: bool = False
+    document: PolicyObject | None = None
+    """The part that the previous response named."""
+
+
+class HostVersionOffered(Message, frozen=True):
+    """Response to ``policy.host-offer``."""
+
+    missing: Part | None = None
+    """A part whose document etcd still lacks."""
 
 
 class PeerClass(StrEnum):
@@ -259,7 +307,8 @@ class HostFirewall(Message, frozen=True):
 
 
 POLICY_HOST_REPORT = Call("policy", "host-report", HostReport, Empty, AGENTS)
+POLICY_HOST_OFFER = Call("policy", "host-offer", OfferHostVersion, HostVersionOffered, AGENTS)
 POLICY_CONFIRM = Call("policy", "confirm", ConfirmHosts, HostsConfirmed)
 POLICY_HOSTS = Call("policy", "hosts", ListHosts, HostsListed, OBSERVERS)
-POLICY_HOST_VERSION = Call("policy", "host-version", GetHostVersion, HostVersionContent, OBSERVERS)
+POLICY_HOST_VERSION = Call("policy", "host-version", GetHostVersion, HostVersionContent, OBSERVERS | AGENTS)
 AGENT_HOST_FIREWALL = Call("agent", "host-firewall", InspectHost, HostFirewall, OBSERVERS)

@@ -54,6 +54,7 @@ class RegisterNode(NodeMessage, frozen=True):
     """Pods run on the node, and may talk to other nodes. ipam refuses such a node if it was
     deleted, because the other nodes would accept its pods before they know their labels.
     """
+    has_host_firewall: bool = False
 
     @property
     def signer(self) -> NodeName:

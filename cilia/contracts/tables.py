@@ -70,6 +70,8 @@ class Node(Row, frozen=True):
     """etcd was rebuilt without the node's agent, so the node may run pods that have no rows."""
     is_cordoned: bool = False
     """The Kubernetes Node is unschedulable. It still accepts pods, such as those of DaemonSets."""
+    has_host_firewall: bool = False
+    """The agent has the setting ``host_firewall``."""
 
     @property
     def gateways(self) -> tuple[str, ...]:

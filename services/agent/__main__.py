@@ -149,7 +149,8 @@ async def open_subsystems(
     add(FqdnSubsystem(config.node, kernel.objects, pods, host=config.ipv4))
     for feature in chain(_open_announcers(config, kernel, bus, lb, events), _open_hubble(config, flows, events)):
         add(feature)
-    add(_open_host_firewall(config, kernel, node, added))
+    published = {"pods": endpoints.is_published, "addresses": host.is_published}
+    add(_open_host_firewall(config, kernel, node, added, published))
     add(EnrolmentSubsystem(config))
     add(open_names(config, node, lb, endpoints))
     add(MultihomingSubsystem(pods, endpoints.lifecycle.record_interface, kernel.links.run))
@@ -157,8 +158,7 @@ async def open_subsystems(
     datapath = Datapath(config, kernel, ipcache, routes.reconciler, mesh.follower, pods)
     encryption = add(EncryptionSubsystem(config, kernel, node, datapath))
     add(PodPathSubsystem(config, kernel, node, health, encryption.current_plan))
-    published = {"pods": endpoints.is_published, "addresses": host.is_published, "keys": encryption.is_published}
-    add(RecoverySubsystem(Path(config.state_directory), node, pods, published))
+    add(RecoverySubsystem(Path(config.state_directory), node, pods, published | {"keys": encryption.is_published}))
     if config.kubernetes.enabled:
         others, is_running = (kernel, *added), partial(is_agent_running, bus)
         add(RolloutSubsystem(config, health, others=others, is_running=is_running, is_first_run=kernel.is_first_run))
@@ -178,7 +178,13 @@ def _open_announcers(
     yield BgpSubsystem(config, kernel, announced, lb)
 
 
-def _open_host_firewall(config: Config, kernel: Kernel, node: NodeSubsystem, opened: list[Subsystem]) -> Subsystem:
+def _open_host_firewall(
+    config: Config,
+    kernel: Kernel,
+    node: NodeSubsystem,
+    opened: list[Subsystem],
+    published: dict[str, Callable[[], bool]],
+) -> Subsystem:
     """Open the host firewall, which guards the flows of most other subsystems."""
     if not config.host_firewall:
         return DisabledHostFirewall(config, node.bus)
@@ -191,6 +197,7 @@ def _open_host_firewall(config: Config, kernel: Kernel, node: NodeSubsystem, ope
     firewall = HostFirewallSubsystem(config, kernel, node, policy, ipcache, host, find(EventSubsystem).log)
     firewall.guard_peers(find(BalancerSubsystem).directory, find(MeshSubsystem), find(BgpSubsystem))
     find(FlowSubsystem).follow_host(firewall.reconciler.enforced, lambda: firewall.reconciler.guards)
+    published["host policy"] = firewall.copies.is_published
     return firewall
 
 

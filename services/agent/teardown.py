@@ -50,7 +50,7 @@ from services.agent.pods.workloads.machine import MACHINE_FILE
 from services.agent.security.encryption.coverage import COVERAGE_FILE
 from services.agent.security.encryption.reverse_path import restore_filters
 from services.agent.security.encryption.routing import remove_routing
-from services.agent.security.host_firewall.disabled import FIREWALL_FILE
+from services.agent.security.host_firewall.disabled import COPIES_FILE, FIREWALL_FILE
 from services.agent.security.wireguard.kernel import KernelDriver
 from services.agent.state.lock import lock_node
 from services.agent.state.owner import owner_file, read_owner
@@ -121,7 +121,8 @@ def _tear_down(config: Config) -> None:
         with suppress(NetlinkError):  # its process may be deleting the link too
             _remove_devices(device)
     shutil.rmtree(endpoints, ignore_errors=True)
-    for name in (RELEASES_FILE, OWNERS_FILE, CHECKPOINT_FILE, SOURCES_FILE, BASELINE_FILE, FIREWALL_FILE, OFF_FILE):
+    of_firewall = FIREWALL_FILE, COPIES_FILE, OFF_FILE
+    for name in (RELEASES_FILE, OWNERS_FILE, CHECKPOINT_FILE, SOURCES_FILE, BASELINE_FILE, *of_firewall):
         endpoints.with_name(name).unlink(missing_ok=True)
     log.info("removed Cilia from the node", extra={"pods": len(links)})
 

@@ -245,7 +245,11 @@ class BlockAllocator:
         row = Node(request.name, request.ipv4, request.ipv6, request.labels, cidrs, has_envoy=request.has_envoy)
         is_absent = bool(request.blocks) and history_of(request.incarnation) < self.etcd.history and self.is_rebuilt()
         row = msgspec.structs.replace(
-            row, in_kubernetes=request.in_kubernetes, routing=request.routing, is_absent=is_absent
+            row,
+            in_kubernetes=request.in_kubernetes,
+            routing=request.routing,
+            is_absent=is_absent,
+            has_host_firewall=request.has_host_firewall,
         )
         revision = await self._write(row, modified=None, granted=cidrs, lost=lost)
         return None if revision is None else Registration(row, Incarnation(revision), revision)
@@ -269,6 +273,7 @@ class BlockAllocator:
             in_kubernetes=request.in_kubernetes,
             routing=request.routing,
             has_envoy=request.has_envoy,
+            has_host_firewall=request.has_host_firewall,
             # Keys were accepted for one address. The new address may belong to another node.
             wireguard=found.row.wireguard if request.ipv4 == found.row.ipv4 else (),
         )

@@ -77,6 +77,7 @@ PARTS: Final[dict[str, Callable[[KubernetesCluster], bool]]] = {
     "protection": partial(check_scenarios, "protection"),
     "upstream": check_conformance,
     "entity": partial(check_scenarios, "api_entity"),
+    "host-firewall": partial(check_scenarios, "host_firewall"),
     "bgp": partial(check_scenarios, "bgp"),
     "faults": partial(check_scenarios, "control_plane api_faults nodes"),
     "single": partial(check_scenarios, "single_process"),

@@ -65,7 +65,7 @@ async def test_confirmed_host_version_survives_a_rollback_and_a_change_of_leader
     await stage.kvstore.put(Keys(stage.cluster).policy(KEY), stored)
     async with stage.inside("ipam"), stage.inside("identity", gc_seconds="0.1"):
         async with stage.inside("policy", host_firewall="true"):
-            await register(stage.bus, "n1")
+            await register(stage.bus, "n1", has_host_firewall=True)
             await register(stage.bus, "n2", "192.0.2.2")
             first = await assignment(stage, lambda row: row.wanted)
             assert "has not reported" in (await wait(stage, 0.01)).reasons[0]

@@ -330,7 +330,7 @@ SUITES: Final = _with_paths(
         "kubernetes",
         "two real Kubernetes nodes: workloads, upstream's specs, faults, an upgrade",
         "python -m tests.kubernetes --allow-skip "
-        "--only workloads rates upstream entity http dns bgp gateway faults single maintenance release",
+        "--only workloads rates upstream entity http tiers host-firewall dns bgp gateway faults single maintenance release",
         minutes=60,
         in_ci=InCi.NEVER,
         tests=("tests/kubernetes/scenarios",),

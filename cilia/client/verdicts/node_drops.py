@@ -56,10 +56,10 @@ class NodeDrops:
         explained = await self._evaluate_again(explained, request, sources, destinations)
         if self._unusable_secrets is None and (explained.egress.secrets or explained.ingress.secrets):
             self._unusable_secrets = await find_unusable_secrets(self.session)
-        egress = self._apply_drops(explained.egress, sources, destinations)
+        egress = self._apply_drops(explained.egress, sources, destinations, explained.ingress.node)
         if not (explained.query or explained.request):  # DNS and HTTP rules have their own responses
             egress = _with_deny_response(egress, self._reported(sources))
-        ingress = self._apply_drops(explained.ingress, destinations, sources)
+        ingress = self._apply_drops(explained.ingress, destinations, sources, explained.egress.node)
         is_allowed = explained.allowed and not (egress.blocked_by or ingress.blocked_by)
         return replace(explained, allowed=is_allowed, egress=egress, ingress=ingress)
 
@@ -110,8 +110,11 @@ class NodeDrops:
         report = await self.session.try_lookup(f"whether {node} drops the flow regardless of the rules", asking)
         self._reports[node] = report.endpoints if report else ()
 
-    def _apply_drops(self, side: Side, rows: Sequence[Endpoint], peers: Sequence[Endpoint]) -> Side:
+    def _apply_drops(self, side: Side, rows: Sequence[Endpoint], peers: Sequence[Endpoint], host: str) -> Side:
         found = [each for pod in self._reported(rows) for each in _find_drops(pod, peers, side)]
+        if any(host in pod.held_for for pod in self._reported(rows)):
+            unless = "unless that node has no host policy, or the port is the API server's"
+            found.append(("", f"the flow is held until the agent of {host} confirms {side.subject}, {unless}"))
         unusable = (name for name in side.secrets if name in (self._unusable_secrets or ()))
         found += (("secret", f"the secret {name} is missing or locked; see 'cilia secret list'") for name in unusable)
         cause = next((cause for cause, _ in found if cause), "")

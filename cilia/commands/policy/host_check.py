@@ -68,7 +68,7 @@ async def check_hosts(arguments: argparse.Namespace, session: Session, request: 
         raise CutsHostTraffic
     if arguments.confirm and not cuts.nodes:
         warn("--confirm has no effect, because the change gives no node new host rules")
-    elif arguments.confirm and not is_dry:
+    elif (arguments.confirm or cuts.is_manual) and not is_dry:
         inform("check that you can still log in to the nodes, then run 'cilia policy confirm', or they will roll back")
     return replace(request, needs_confirmation=arguments.confirm)
 

@@ -29,7 +29,7 @@ from cilia.policy.observed.comparison import PARTLY_DENIED, FlowChange, compare
 from cilia.policy.observed.evaluator import FlowEvaluator
 from cilia.policy.observed.flows import merge_flows, with_names
 from cilia.policy.observed.node_ends import NodeEnds
-from cilia.policy.stored.host_versions import read_version
+from cilia.policy.stored.host_versions import is_manual, read_version
 from cilia.policy.stored.recovery import load_policy
 
 
@@ -39,6 +39,8 @@ class HostCuts(NamedTuple):
     nodes: int = 0
     connections: Sequence[str] = ()
     flows: Sequence[str] = ()
+    is_manual: bool = False
+    """A changed or deleted policy asks for manual confirmation."""
 
 
 async def find_host_cuts(session: Session, hosts: Sequence[Host], changes: Sequence[PolicyChange]) -> HostCuts:
@@ -71,7 +73,11 @@ async def find_host_cuts(session: Session, hosts: Sequence[Host], changes: Seque
     firewalls = await inspect_hosts(session, _interleave(new))
     opened = await connections_as_flows(session, firewalls, hosts=hosts, nodes=nodes, recorded=recorded)
     recorded = [each for each in recorded if not _is_guarded(each, firewalls.get(NodeName(each.node)))]
-    return HostCuts(len(new), find_cut(opened, "connection"), find_cut(recorded, "time", NodeEnds(nodes, policies)))
+    edited = (parsed[each.key] for each in changes for parsed in (stored, changed) if each.key in parsed)
+    manual = any(each.policy.host_specs and is_manual(each.document) for each in edited)
+    return HostCuts(
+        len(new), find_cut(opened, "connection"), find_cut(recorded, "time", NodeEnds(nodes, policies)), manual
+    )
 
 
 def _is_guarded(flow: RecordedFlow, firewall: HostFirewall | None) -> bool:

@@ -3,13 +3,14 @@
 from collections.abc import Iterable
 from typing import Final
 
-from cilia.contracts.host_policy import VersionPart
+from cilia.contracts.host_policy import CONFIRM, VersionPart
 from cilia.contracts.tables import PolicyObject
 from cilia.policy.engine.hosts import inline_groups
 from cilia.policy.engine.rules import Policy
 from cilia.policy.language.documents import Value
 from cilia.policy.language.enforcement import AUDIT
-from cilia.policy.language.left_out import LEFT_OUT, ORIGINAL_NAME
+from cilia.policy.language.hosts import AUTOMATIC
+from cilia.policy.language.left_out import LEFT_OUT, ORIGINAL_NAME, read_annotation
 from cilia.policy.language.objects import write_json
 from cilia.policy.language.parse import CCNP, ParsedPolicy
 from cilia.policy.stored.policies import prefixes_of
@@ -30,10 +31,16 @@ def select_specs(policy: Policy, indexes: tuple[int, ...]) -> Policy:
     return Policy(policy.key, tuple(spec for index, spec in enumerate(policy.host_specs) if index in indexes))
 
 
+def is_manual(document: str) -> bool:
+    """Return True if a policy's annotation asks a user to confirm its changes."""
+    return read_annotation(document, CONFIRM) not in ("", AUTOMATIC)
+
+
 def freeze_part(parsed: ParsedPolicy, indexes: tuple[int, ...] = ()) -> VersionPart:
     """Return some host specs of a policy, or a CIDR group, without all that decides no verdict.
 
-    A new description, selector or spec for pods therefore starts no probation.
+    A new description, selector or spec for pods therefore starts no probation. The request for
+    manual confirmation stays, because it must outlast the policy's deletion.
     """
     policy, document = parsed.policy, parsed.document
     if not parsed.problem:
@@ -45,7 +52,8 @@ def freeze_part(parsed: ParsedPolicy, indexes: tuple[int, ...] = ()) -> VersionP
 def _reduce(parsed: ParsedPolicy, indexes: tuple[int, ...]) -> str:
     body = lenient_mapping(decode_document(parsed.document))
     metadata, annotations = lenient_mapping(body, "metadata"), lenient_mapping(body, "metadata", "annotations")
-    kept = (AUDIT,) if parsed.kind == CCNP else (LEFT_OUT, ORIGINAL_NAME)
+    of_policy = (AUDIT, CONFIRM) if is_manual(parsed.document) else (AUDIT,)
+    kept = of_policy if parsed.kind == CCNP else (LEFT_OUT, ORIGINAL_NAME)
     metadata["annotations"] = {key: annotations[key] for key in kept if key in annotations}
     if parsed.kind == CCNP:
         metadata.pop("labels", None)

@@ -26,6 +26,7 @@ from cilia.contracts.agent import (
     PolicyRule,
     RelabelEndpoint,
 )
+from cilia.contracts.host_policy import is_host_version
 from cilia.contracts.ids import NodeName, Revision
 from cilia.contracts.kernel_drops import AGENT_ENDPOINT_PLACE, EndpointPlace
 from cilia.contracts.messages import Empty, OwnCertificate, Problem, ProblemCode
@@ -174,8 +175,9 @@ class Api:
         """Wait until all local pods are under the policy of a revision, or of a later one."""
         if revision > self._confirmed_revision:  # the wait compares all local policies with the kernel
             await self._policy.wait_revision(revision)
-            for refusal in self._policy.refused.values():
-                raise refusal
+            for subject, refusal in self._policy.refused.items():
+                if not is_host_version(subject) or self._policy.is_enforced(subject):  # else it is only pending
+                    raise refusal
             self._confirmed_revision = max(self._confirmed_revision, revision)
 
     async def _await_policy(self, request: AwaitPolicy) -> PolicyEnforced:

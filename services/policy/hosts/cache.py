@@ -24,7 +24,8 @@ from services.policy.hosts.stored import StoredHosts, decode_into
 
 NO_LABELS: Final = "the labels of its Kubernetes Node have not been read yet"
 UNASSIGNED: Final = "the policy component has not assigned the new host policy yet"
-NO_REPORT: Final = "its agent has not reported; check that it runs, and has the setting host_firewall"
+NO_REPORT: Final = "its agent has not reported; check that it runs"
+AGENT_OFF: Final = "its agent runs without the setting host_firewall"
 EXPIRED: Final = "the probation ended without a report from its agent"
 REPORT_DELAY_NS: Final = 5 * 10**9
 """Allowance for a late report and for the difference between clocks."""
@@ -36,6 +37,8 @@ class HostCache:
 
     Attributes:
         needed: Each node's version by the current policies, unless it depends on unknown labels.
+        edited: The nodes whose ``needed`` was last changed by a policy, and not by their labels.
+        mismatched: The nodes whose agents have the opposite setting ``host_firewall``.
         revision: The etcd revision of ``names``, ``catalog``, ``needed`` and ``stored``.
         changes: Counts the steps that have changed any of them.
     """
@@ -50,6 +53,8 @@ class HostCache:
         self.names: set[NodeName] = set()
         self.index, self.catalog, self.stored = NodeIndex(), Catalog(), StoredHosts(keys.hosts)
         self.needed: dict[NodeName, Version] = {}
+        self.edited: set[NodeName] = set()
+        self.mismatched: set[NodeName] = set()
         self.revision = self.epoch = self.changes = 0
         self.changed = Broadcast()
         self.live_rows = LiveRows((keys.hosts.root,), lambda: self.stored.values)
@@ -59,9 +64,10 @@ class HostCache:
     ) -> Collection[NodeName]:
         """Apply a step of etcd's watch. Return the nodes whose records it has changed."""
         writes, is_reset = self._writes_in(step), isinstance(step, Reset)
+        mismatched = set(self.mismatched if writes else ())
         index, catalog = (NodeIndex(), Catalog()) if is_reset else (self.index, self.catalog)
         if is_reset:
-            self._nodes, self._labels = {}, {}
+            self._nodes, self._labels, self.mismatched = {}, {}, set()
         names, stale = await run_sliced(self._read_nodes(writes, index, set() if is_reset else self.names))
         keys = (self._keys.object_key(key) for key, _, _ in writes if key.startswith(self._objects))
         if self.is_enabled and catalog.is_affected_by(objects := {key: policy_of(key) for key in keys}):
@@ -69,6 +75,10 @@ class HostCache:
         needed = await run_sliced(catalog.versions_of(index, stale & names)) if stale else {}
         # Nothing below awaits, so other tasks see the state of exactly one revision.
         touched = set(self.stored.reports if is_reset else ())
+        moved = {node for node in stale if needed.get(node) != self.needed.get(node)}
+        self.edited -= moved
+        if catalog is not self.catalog:
+            self.edited |= moved & needed.keys() & self.needed.keys()
         if is_reset:
             self.stored, self.needed = StoredHosts(self._keys.hosts), {}
         for node in stale - needed.keys():
@@ -77,8 +87,10 @@ class HostCache:
         self.names, self.index, self.catalog, self.revision, self.epoch = names, index, catalog, step.revision, epoch
         records = [each for each in writes if each[0].startswith(self._keys.hosts.root)]
         touched.update(filter(None, (self.stored.put(*each) for each in records)))
+        switched = mismatched ^ self.mismatched if writes else set()
+        touched |= switched & self.stored.reports.keys()
         commit_step(self.table, {node: self.stored.row(node, epoch) for node in touched}, step, epoch)
-        if stale or records or is_reset:
+        if stale or records or is_reset or switched:
             self.changes += 1
             self.changed.notify()
         return touched
@@ -99,7 +111,12 @@ class HostCache:
             if key.startswith(self._keys.nodes):
                 exists[node] = value is not None
                 decode_into(self._nodes, node, value, Node)
-            elif key.startswith(self._keys.node_labels):
+                self.mismatched.discard(node)
+                if node in self._nodes and self._nodes[node].has_host_firewall != self.is_enabled:
+                    self.mismatched.add(node)
+                if not self.is_enabled:  # labels and their index would only take memory
+                    self._nodes.clear()
+            elif self.is_enabled and key.startswith(self._keys.node_labels):
                 decode_into(self._labels, node, value, NodeLabels)
             else:
                 continue
@@ -127,8 +144,12 @@ class HostCache:
 
     def enforced(self, node: NodeName) -> Identity:
         """Return the version that decides a node's traffic, according to its latest report."""
-        report = self.stored.reports.get(node)
+        report = None if self._is_agent_off(node) else self.stored.reports.get(node)
         return Host(node, report.state, None, report.wanted, report.confirmed).enforced if report else NO_VERSION
+
+    def _is_agent_off(self, node: NodeName) -> bool:
+        """Return True if a node's report is void. An older release's agent cannot withdraw it."""
+        return self.is_enabled and node in self.mismatched
 
     def describe(self, node: NodeName) -> Host:
         """Return the state of a node's host firewall."""
@@ -148,6 +169,8 @@ class HostCache:
         )
 
     def _state_of(self, node: NodeName) -> tuple[HostState, str]:
+        if self._is_agent_off(node):
+            return (HostState.OPEN, "") if self.needed.get(node) == OPEN else (HostState.SUSPENDED, AGENT_OFF)
         if node not in self.needed:
             return (HostState.PENDING, NO_LABELS) if node in self.names else (HostState.OPEN, "")
         if damaged := self.find_damaged(node):

@@ -6,7 +6,7 @@ from functools import cache, cached_property
 from typing import Final, NamedTuple
 
 from cilia.concurrency.time_slice import Steps
-from cilia.contracts.host_policy import CONFIRM
+from cilia.contracts.host_policy import Part
 from cilia.contracts.ids import NodeName
 from cilia.contracts.kinds import kind_of
 from cilia.contracts.tables import PolicyObject
@@ -14,13 +14,11 @@ from cilia.policy.engine.hosts import depends_on_group, group_selectors
 from cilia.policy.engine.options import Mode
 from cilia.policy.engine.rules import Selector
 from cilia.policy.language.enforcement import ENFORCEMENT
-from cilia.policy.language.hosts import AUTOMATIC
-from cilia.policy.language.left_out import read_annotation
 from cilia.policy.language.parse import CCNP, CIDR_GROUP, enforcement_among
 from cilia.policy.stored.host_versions import freeze_part, select_specs
 from cilia.policy.stored.recovery import load_policy
 from services.policy.hosts.node_index import NodeIndex
-from services.policy.hosts.records import Part, Version, digest_of
+from services.policy.hosts.records import Version
 
 HOST_KINDS: Final = (CCNP, CIDR_GROUP, ENFORCEMENT)
 """The kinds of the objects that versions depend on."""
@@ -40,7 +38,6 @@ class Source:
 
     def __init__(self, row: PolicyObject) -> None:
         self.parsed = load_policy(row)
-        self.is_manual = read_annotation(row.document, CONFIRM) not in ("", AUTOMATIC)
         self.host_specs = () if self.parsed.policy.shadow else self.parsed.policy.host_specs
         self.copies: dict[tuple[int, ...], _Copy] = {}
 
@@ -48,8 +45,7 @@ class Source:
         """Return the copy with some host specs, or that of a CIDR group."""
         if indexes not in self.copies:
             frozen, specs = freeze_part(self.parsed, indexes), select_specs(self.parsed.policy, indexes).specs
-            part = Part(self.parsed.key, digest_of(frozen.row), frozen.specs)
-            self.copies[indexes] = _Copy(part, frozen.row, group_selectors(specs))
+            self.copies[indexes] = _Copy(frozen.reference, frozen.row, group_selectors(specs))
         return self.copies[indexes]
 
 

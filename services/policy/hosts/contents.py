@@ -3,6 +3,7 @@
 from collections.abc import Iterator, Mapping
 from dataclasses import dataclass
 
+from cilia.contracts.host_policy import Part
 from cilia.contracts.ids import Identity
 from cilia.contracts.tables import PolicyObject
 from cilia.policy.engine.events import HostVersionPut
@@ -10,7 +11,7 @@ from cilia.policy.engine.hosts import inline_groups
 from cilia.policy.engine.rules import Policy
 from cilia.policy.stored.host_versions import select_specs
 from cilia.policy.stored.recovery import load_policy
-from services.policy.hosts.records import Part, Version
+from services.policy.hosts.records import Version
 
 
 @dataclass(frozen=True, slots=True)

@@ -10,6 +10,7 @@ from msgspec import json, structs
 from cilia.contracts.host_policy import NO_VERSION, HostAssignment
 from cilia.contracts.ids import Identity, NodeName
 from cilia.contracts.tables import PolicyObject
+from cilia.policy.stored.host_versions import is_manual
 from services.policy.config import Config
 from services.policy.hosts.cache import HostCache
 from services.policy.hosts.catalog import OPEN
@@ -45,6 +46,8 @@ class Planner:
         self._taken = set(hosts.stored.versions)
         self._confirmed = {each.confirmed for each in hosts.stored.reports.values()}
         self._manual = {each.row.wanted for each in hosts.stored.assigned.values() if each.row.needs_author}
+        self._manual -= self._confirmed
+        self._is_manual = cache(is_manual)
 
     def plan(self) -> Plan:
         """Return the plan. Records are deleted only once nothing else is left to write."""
@@ -71,7 +74,9 @@ class Planner:
     def _assign(self, node: NodeName, wanted: Identity) -> Assigned:
         old, epoch = self._stored.assigned.get(node), self._hosts.epoch
         if old and old.row.wanted == wanted:
-            return structs.replace(old, epoch=epoch)
+            # A confirmation from a backup was given under other circumstances than today's.
+            author_confirmed = old.row.author_confirmed and old.epoch == epoch
+            return Assigned(structs.replace(old.row, author_confirmed=author_confirmed), epoch, old.earlier)
         earlier: list[Identity] = []
         if old and not old.is_answered_by(self._stored.reports.get(node)):
             earlier += dict.fromkeys(filter(None, (*old.earlier, old.row.wanted)))
@@ -94,17 +99,18 @@ class Planner:
             return True
         if old and old.row.needs_author and not old.row.author_confirmed and old.row.wanted != confirmed:
             return True  # otherwise any later change would confirm the earlier one too
-        if wanted in self._confirmed:  # a new node must not stay open until a user notices
-            return False
+        before, after = self._stored.content(confirmed) or OPEN, self._hosts.needed[node]
+        if wanted in self._confirmed and node not in self._hosts.edited and set(before.parts) <= set(after.parts):
+            return False  # a new node must not stay open until a user notices
         if self._config.host_confirmation == "manual" or wanted in self._manual:
             return True
-        return self._changes_manual_policy(self._stored.content(confirmed) or OPEN, self._hosts.needed[node])
+        return self._changes_manual_policy(before, after)
 
     def _changes_manual_policy(self, old: Version, new: Version) -> bool:
-        changed, sources = set(old.parts) ^ set(new.parts), self._hosts.catalog.sources
+        changed, documents = set(old.parts) ^ set(new.parts), self._stored.documents
         if old.audit != new.audit or any(not each.specs for each in changed):  # a CIDR group
             changed.update(new.parts)
-        return any(each.specs and each.key in sources and sources[each.key].is_manual for each in changed)
+        return any(self._is_manual(documents[each.digest].document) for each in changed if each.digest in documents)
 
     def _find_unused(self) -> list[str]:
         stored, keys = self._stored, self._stored.keys

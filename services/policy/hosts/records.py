@@ -3,21 +3,15 @@
 from collections.abc import Container
 from hashlib import blake2b
 from itertools import count
+from typing import Final
 
 import msgspec
 
-from cilia.contracts.host_policy import HOST_VERSIONS, HostAssignment, HostReport
+from cilia.contracts.host_policy import HOST_VERSIONS, HostAssignment, HostReport, Part
 from cilia.contracts.ids import Identity
-from cilia.contracts.tables import PolicyObject, Row
+from cilia.contracts.tables import Row
 
-
-class Part(Row, frozen=True):
-    """A version's reference to the stored copy of a policy or a CIDR group."""
-
-    key: str
-    digest: str
-    specs: tuple[int, ...] = ()
-    """Indexes of the copy's host specs; empty for a group."""
+MAX_COLLISIONS: Final = 8
 
 
 class Version(Row, frozen=True, cache_hash=True):
@@ -37,6 +31,10 @@ class Version(Row, frozen=True, cache_hash=True):
         numbers = (Identity(HOST_VERSIONS[each % len(HOST_VERSIONS)]) for each in count(first))
         return next(each for each in numbers if each not in taken)
 
+    def may_have_number(self, number: Identity) -> bool:
+        """Return True if :meth:`pick_number` can plausibly have returned a number."""
+        return (number - self.pick_number(())) % len(HOST_VERSIONS) <= MAX_COLLISIONS
+
 
 class Assigned(Row, frozen=True):
     """A node's assignment as it is stored."""
@@ -50,8 +48,3 @@ class Assigned(Row, frozen=True):
     def is_answered_by(self, report: HostReport | None) -> bool:
         """Return True if a report refers to this assignment."""
         return report is not None and (report.wanted, report.attempt) == (self.row.wanted, self.row.attempt)
-
-
-def digest_of(row: PolicyObject) -> str:
-    """Return the name under which the copy of an object is stored."""
-    return blake2b(msgspec.json.encode((row.kind, row.name, row.document)), digest_size=16).hexdigest()

@@ -9,6 +9,7 @@ import asyncio
 from collections import deque
 from collections.abc import Awaitable, Callable, Iterable
 from functools import partial
+from itertools import filterfalse
 from typing import Final
 
 from msgspec.structs import asdict
@@ -86,7 +87,11 @@ class ConfirmingNodeFinder:
             nodes |= informer.hosts.stored.nodes_with(versions)
         if ledger.was_changed_by_pods(request.identity):
             nodes.update((await run_sliced(ledger.progress_of_identity(request.identity))).stragglers)
-        return ConfirmingNodes(ledger.revision_of(request.identity), not nodes, confirming=tuple(sorted(nodes)))
+        listed, hosts = tuple(sorted(nodes)), informer.hosts
+        open_hosts = tuple(filterfalse(hosts.stored.versions_of, listed)) if hosts.is_enabled else ()
+        return ConfirmingNodes(
+            ledger.revision_of(request.identity), not nodes, confirming=listed, open_hosts=open_hosts
+        )
 
     async def poll_many_nodes(self) -> None:
         """Poll many unproven nodes until cancelled, if possible before new pods must ask them."""

@@ -7,6 +7,7 @@ from cilia.concurrency.time_slice import run_sync
 from cilia.contracts.host_policy import Host
 from cilia.replica.optional_tables import OptionalTables
 from cilia.replica.resources import Resources
+from cilia.rpc.node_poll import summarize_reasons
 from services.policy.changes.prefix_reservation import PrefixReservation
 from services.policy.config import Config
 from services.policy.hosts.cache import NO_LABELS
@@ -18,6 +19,8 @@ from services.policy.rollout.requests import HostRequests
 GRACE_SECONDS: Final = 15.0
 """Time after an assignment from which ``cilia status`` names a node that has not confirmed it."""
 NO_PERMISSION: Final = "host policies are not enforced, because NATS has the permissions of an earlier release"
+ONLY_HERE: Final = "the setting host_firewall is on in the policy component, but off in the agent"
+ONLY_IN_AGENT: Final = "the setting host_firewall is on in the agent, but off in the policy component"
 
 
 class HostRollout:
@@ -38,7 +41,11 @@ class HostRollout:
 
     @property
     def warnings(self) -> tuple[str, ...]:
-        """The leader's warnings for ``cilia status``."""
+        """The warnings for ``cilia status``. Each replica compares its own setting."""
+        mismatch = ONLY_HERE if self._hosts.is_enabled else ONLY_IN_AGENT
+        return summarize_reasons(dict.fromkeys(self._hosts.mismatched, mismatch)) + self._leader_warnings()
+
+    def _leader_warnings(self) -> tuple[str, ...]:
         hosts = self._hosts
         if not (hosts.is_enabled and self._election.leading):
             return ()
@@ -46,7 +53,9 @@ class HostRollout:
             return (NO_PERMISSION,)
         if self.assigner.problem:
             return (self.assigner.problem,)
-        return summarize(filter(self._is_overdue, run_sync(find_unsettled(hosts, hosts.names)).values()))
+        return summarize(
+            filter(self._is_overdue, run_sync(find_unsettled(hosts, hosts.names - hosts.mismatched)).values())
+        )
 
     def _is_overdue(self, host: Host) -> bool:
         if needs_user(host) or host.reason == NO_LABELS:

@@ -18,7 +18,9 @@ from cilia.contracts.host_policy import (
     HostsListed,
     HostState,
     HostVersionContent,
+    HostVersionOffered,
     ListHosts,
+    OfferHostVersion,
     VersionPart,
     is_host_version,
 )
@@ -32,6 +34,7 @@ from services.policy.hosts.cache import UNASSIGNED
 from services.policy.hosts.plan import Writes, next_attempt
 from services.policy.hosts.records import Assigned
 from services.policy.resolution.informer import PolicyInformer
+from services.policy.rollout.offers import store_offer
 from services.policy.rollout.writes import catch_up, write_records
 
 log = logging.getLogger(__name__)
@@ -53,6 +56,7 @@ class HostRequests:
         """The calls, for :func:`cilia.rpc.calls.serve`."""
         return {
             **host_policy.POLICY_HOST_REPORT.handled_by(self.report),
+            **host_policy.POLICY_HOST_OFFER.handled_by(self.offer),
             **host_policy.POLICY_CONFIRM.handled_by(self.confirm),
             **host_policy.POLICY_HOSTS.handled_by(self.list_hosts),
             **host_policy.POLICY_HOST_VERSION.handled_by(self.get_version),
@@ -60,6 +64,19 @@ class HostRequests:
 
     async def report(self, report: HostReport) -> Empty:
         """Store a node's report. The etcd client batches concurrent writes."""
+        self._check_report(report)
+        await self.informer.etcd.put(self.informer.keys.hosts.reports + report.node, json.encode(report))
+        return Empty()
+
+    async def offer(self, offer: OfferHostVersion) -> HostVersionOffered:
+        """Store a node's copy of a version, if etcd has lost that."""
+        if offer.report.node != offer.node:
+            text = f"the report is that of {offer.report.node!r}, not that of {offer.node!r}"
+            raise Refused(Problem(ProblemCode.INVALID, text, "report.node", offer.report.node))
+        self._check_report(offer.report)
+        return await store_offer(self.informer, offer)
+
+    def _check_report(self, report: HostReport) -> None:
         self._require_nodes((report.node,), "node")
         for field, number in (("confirmed", report.confirmed), ("wanted", report.wanted)):
             if number and not is_host_version(number):
@@ -67,8 +84,6 @@ class HostRequests:
         if len(report.reason) > MAX_REASON_CHARACTERS:
             text = f"the reason has {len(report.reason):,} characters; at most {MAX_REASON_CHARACTERS:,} are allowed"
             raise Refused(Problem(ProblemCode.INVALID, text, "reason", report.reason[:80]))
-        await self.informer.etcd.put(self.informer.keys.hosts.reports + report.node, json.encode(report))
-        return Empty()
 
     async def confirm(self, request: ConfirmHosts) -> HostsConfirmed:
         """Confirm the current attempts of nodes, and give those that rolled back a new attempt."""

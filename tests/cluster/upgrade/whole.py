@@ -53,7 +53,7 @@ OPTIONAL_PERMISSION: Final = re.compile(
     r"\.flow\.[^.]+$|\.(announcements|conditions|podnames)\b|\.bgp-|\.fqdn-list$|\.ipam\.label$"
     r"|\.policy\.edits$|\.pods\.changed$|\.ipam\.encryption-status$|\.ipam\.summaries$"
     r"|\.policy\.secret-|\.secrets\.changed$|/policy-secrets/|/secrets-version$"
-    r"|\.hosts\b|\.host-(firewall|report|version)\b|/host-policy/"
+    r"|\.hosts\b|\.host-(firewall|offer|report|version)\b|/host-policy/"
     r"|\.mesh-probe$|\.ipam\.cordon$| \$SRV\."
     r"|\.watch-[a-z]+$|\.docker-(state|subnets)$|\.ipam\.subnet\."
     r"|\.gateway(s|workloads|status)\b|\.gateway-await$|/objects/|loadbalancer\b.*\.request\.\*\.status$"

@@ -41,6 +41,7 @@ def test_node_list_is_sorted_by_name(cluster: FakeCluster) -> None:
         "has_envoy": False,
         "is_absent": False,
         "is_cordoned": False,
+        "has_host_firewall": False,
         "stale_since": None,
         "stale_since_ns": 0,
     }

@@ -80,6 +80,7 @@ class NodeSubsystem(Subsystem):
             *self._own_pools,
             routing=routing,
             has_envoy=self._envoy.is_installed,
+            has_host_firewall=config.host_firewall,
         )
         file = Path(config.state_directory) / MEMBERSHIP_FILE
         self.registration = Registration(bus, own, self.pool, file, self._on_registered)

@@ -6,12 +6,13 @@ pod's own node drops the traffic instead, until the other node confirms the pod'
 
     pod is created -> held for all nodes -> held for the nodes that must confirm -> not held
 
-A relabelled pod skips the first hold, so it loses no traffic with nodes that respond.
+A relabelled pod skips the first hold, so it loses no traffic with nodes that respond. A hold
+covers a node's pods and, if the node may have a host policy, its own addresses.
 """
 
 import asyncio
 import logging
-from collections.abc import Callable, Collection, Iterator, Mapping
+from collections.abc import Awaitable, Callable, Collection, Iterator, Mapping
 from contextlib import nullcontext
 from dataclasses import dataclass, field
 from heapq import nsmallest
@@ -24,7 +25,7 @@ from cilia.contracts.ids import EndpointId, Identity, NodeName, Revision
 from cilia.contracts.tables import ONE_SHARD, Node
 from cilia.datapath.errors import MapFull
 from cilia.table.subscriber import TableSubscriber
-from services.agent.base.address import Prefix
+from services.agent.base.address import Prefix, ip_to_int
 from services.agent.datapath.drift.loop import differences, read_between_writes
 from services.agent.datapath.drift.reporter import Drift
 from services.agent.network.node.blocks import blocks_of
@@ -57,6 +58,8 @@ class _Hold:
 
     revision: Revision
     nodes: set[NodeName] = field(default_factory=set)
+    open_hosts: frozenset[NodeName] = frozenset()
+    """Nodes that are known to have no host policy."""
 
 
 class TrafficHolds:
@@ -64,6 +67,8 @@ class TrafficHolds:
 
     Args:
         renew_flows: Makes the data plane re-evaluate the flows of an address.
+        wait_for_host: Waits until this node's host policy has a revision. None while the host
+            firewall is off.
     """
 
     def __init__(
@@ -76,7 +81,9 @@ class TrafficHolds:
         endpoints: Endpoints,
         nodes: TableSubscriber[NodeName, Node],
         renew_flows: Callable[[int], None],
+        wait_for_host: Callable[[Revision], Awaitable[None]] | None = None,
     ) -> None:
+        self._wait_for_host = wait_for_host
         self._bus = bus
         self._node = node
         self.table = table
@@ -89,10 +96,12 @@ class TrafficHolds:
         self._previous = previous
         self._revisions: dict[Identity, Revision] = {}
         """The revision that the policy component last named for each identity."""
+        self._known_to_host = {pod.identity for pod in endpoints if pod.id not in self._inherited}
+        """Identities whose pods need not wait for this node's host policy."""
         self._wakeup = Wakeup()
         self._large_retries = asyncio.Semaphore(LARGE_RETRIES)
         self._blocks: dict[tuple[str, ...], tuple[Prefix, ...]] = {}
-        """The parsed pod CIDRs of the awaited nodes, which all holds share."""
+        """The parsed pod CIDRs and addresses of the awaited nodes, which all holds share."""
         self.absent: set[NodeName] = set()
         """Nodes whose pods this node does not know (:mod:`~.absent_nodes`). They cannot confirm."""
         self.before_adoption = AsyncSignal[[]]()
@@ -113,8 +122,9 @@ class TrafficHolds:
         """Yield a description of the traffic that is held back, if there is any."""
         if pods := [pod.full_name for pod in self._endpoints if pod.id in self._holds or pod.id in self._inherited]:
             nodes = set[str]().union(*(hold.nodes for hold in self._holds.values()))
+            peers = "pods and firewalled hosts" if self._wait_for_host else "pods"
             yield (
-                f"traffic between {_join_few(pods)} and the pods on {_join_few(nodes) or 'other nodes'} is dropped "
+                f"traffic between {_join_few(pods)} and the {peers} on {_join_few(nodes) or 'other nodes'} is dropped "
                 "(peer-not-ready) until the agents there confirm which policy rules apply; check those agents"
             )
 
@@ -155,6 +165,9 @@ class TrafficHolds:
         # A pod that is only renumbered can wait for the policy component without any harm.
         may_ask_all = previous is None or previous.labels != pod.labels
         hold = await self._find_hold(pod, revision, sorted(labels), may_ask_all=may_ask_all)
+        if self._wait_for_host and self._node in hold.nodes and pod.identity not in self._known_to_host:
+            await self._wait_for_host(hold.revision)
+        self._known_to_host.add(pod.identity)
         hold.nodes.update(self._nodes_in_map(pod.id), *(each.unconfirmed for each in owners))
         hold.nodes.discard(self._node)
         await self._request_confirmations(pod, hold)
@@ -214,9 +227,13 @@ class TrafficHolds:
             await asyncio.sleep(RETRY_SECONDS)
         if len(self._revisions) >= MAX_REMEMBERED:
             self._revisions.clear()
+            self._known_to_host.clear()
+        if self._revisions.get(pod.identity) != listed.revision:
+            self._known_to_host.discard(pod.identity)
         self._revisions[pod.identity] = listed.revision
         rows = self._rows  # their names take no further memory
-        return _Hold(listed.revision, {rows[each].name if each in rows else each for each in listed.confirming})
+        nodes = {rows[each].name if each in rows else each for each in listed.confirming}
+        return _Hold(listed.revision, nodes, frozenset(filter(set(listed.open_hosts).__contains__, nodes)))
 
     async def _request_confirmations(self, pod: Pod, hold: _Hold) -> None:
         if nodes := hold.nodes - self.absent:
@@ -225,12 +242,21 @@ class TrafficHolds:
             time_slice = TimeSlice(is_short=True)
             for row in filter(None, map(self._rows.get, tuple(hold.nodes))):
                 self._blocks_of(row)
+                self._addresses_of(row)
                 await time_slice.maybe_yield()
 
     def _blocks_of(self, row: Node) -> tuple[Prefix, ...]:
         if (blocks := self._blocks.get(row.pod_cidrs)) is None:
             blocks = self._blocks[row.pod_cidrs] = blocks_of(row)
         return blocks
+
+    def _addresses_of(self, row: Node) -> tuple[Prefix, ...]:
+        """Return the addresses that a node's host policy protects, the registered one first."""
+        if self._wait_for_host is None:
+            return ()
+        if (texts := (row.ipv4, row.ipv6, *row.addresses)) not in self._blocks:
+            self._blocks[texts] = tuple(Prefix(ip_to_int(each)) for each in texts if each)
+        return self._blocks[texts]
 
     def _nodes_in_map(self, endpoint: EndpointId) -> set[NodeName]:
         """Return the nodes whose blocks are among an endpoint's entries."""
@@ -260,7 +286,10 @@ class TrafficHolds:
         """Take over a hold that the previous agent left in the map."""
         blocks = self.table.entries[pod.id]
         hold = _Hold(max(blocks.values()), self._nodes_in_map(pod.id))
-        if ALL_NODES in blocks:
+        if ALL_NODES not in blocks:
+            rows, held = self._rows, blocks.keys()
+            hold.open_hosts = frozenset(n for n in hold.nodes if held.isdisjoint(self._addresses_of(rows[n])[:1]))
+        else:
             hold.revision = (await self._find_hold(pod, hold.revision, [], may_ask_all=True)).revision
             await self._request_confirmations(pod, hold)
             hold.nodes |= self.absent
@@ -272,13 +301,16 @@ class TrafficHolds:
         """Write a hold to the map, without the nodes that have left the cluster."""
         rows = self._rows
         hold.nodes = set(filter(rows.__contains__, hold.nodes)) - {self._node}
-        self._write(endpoint, {block: hold.revision for node in hold.nodes for block in self._blocks_of(rows[node])})
+        held = [block for node in hold.nodes for block in self._blocks_of(rows[node])]
+        if self._wait_for_host:
+            held += (each for node in hold.nodes - hold.open_hosts for each in self._addresses_of(rows[node]))
+        self._write(endpoint, dict.fromkeys(held, hold.revision))
         self._inherited.discard(endpoint)
         self._holds.pop(endpoint, None)
         if hold.nodes:
             self._holds[endpoint] = hold
             self._wakeup.set()
-        if not self.table.entries or len(self._blocks) > 2 * len(rows):
+        if not self.table.entries or len(self._blocks) > 3 * len(rows):
             self._blocks.clear()
 
     def _write(self, endpoint: EndpointId, blocks: HeldBlocks) -> None:

@@ -113,6 +113,7 @@ class EndpointSubsystem(Subsystem):
                 endpoints=store.endpoints,
                 nodes=node.tables.nodes,
                 renew_flows=table.renew,
+                wait_for_host=policy.wait_for_host if config.host_firewall else None,
             )
             opened.callback(holds.close)
             parts = LifecycleDeps(

@@ -27,6 +27,7 @@ from services.agent.subsystem import Subsystem
 log = logging.getLogger(__name__)
 
 FIREWALL_FILE: Final = "host-firewall.json"
+COPIES_FILE: Final = "host-versions.json"
 FIRST_BACKOFF_SECONDS, MAX_BACKOFF_SECONDS = 1.0, 300.0
 
 
@@ -60,6 +61,7 @@ class DisabledHostFirewall(Subsystem):
             try:
                 with suppress(Refused):  # the policy component's switch is off too
                     await self._bus.call(POLICY_HOST_REPORT, report)
+                self._file.with_name(COPIES_FILE).unlink(missing_ok=True)
                 self._file.unlink(missing_ok=True)
             except (Unavailable, OSError) as error:
                 log.info("failed to report that the host firewall is off, will retry: %s", error)

@@ -1,16 +1,17 @@
 """Writes cilia_host_state and cilia_host_guards."""
 
-from collections.abc import Iterable
-from socket import IPPROTO_UDP
+from collections.abc import Callable, Iterable
+from socket import IPPROTO_TCP, IPPROTO_UDP
 from typing import Final
 
 from cilia.abi import maps
-from cilia.abi.enums import GuardPeer, HostConstant
+from cilia.abi.enums import GuardPeer, HostConstant, PolicyDirection
 from cilia.abi.structs import HostGuardKey, HostState
 from cilia.contracts.host_policy import GuardedFlow, PeerClass
 from cilia.datapath.objects import LoadedObject
-from services.agent.base.address import Prefix, pack_ip, prefix
+from services.agent.base.address import HOST_BITS, Prefix, pack_ip, parse_packed, prefix
 from services.agent.datapath.change import ChangeCounter
+from services.agent.security.host_firewall.guards import Server
 
 _CLASSES: Final = {each.value: GuardPeer[each.name] for each in PeerClass}
 _DHCP_SOURCE_PORTS: Final = {67: 68, 68: 67, 547: 546}
@@ -18,9 +19,14 @@ _DHCP_SOURCE_PORTS: Final = {67: 68, 68: 67, 547: 546}
 
 
 class FirewallMaps:
-    """The maps. Each write compares with the kernel, so it also repairs drift."""
+    """The maps. Each write compares with the kernel, so it also repairs drift.
 
-    def __init__(self, objects: LoadedObject) -> None:
+    Args:
+        api_servers: Returns the servers that held pods may reach, even from an open node.
+    """
+
+    def __init__(self, objects: LoadedObject, api_servers: Callable[[], Iterable[Server]] = tuple) -> None:
+        self._api_servers = api_servers
         self._state, self._guards = objects.map(maps.HOST_STATE), objects.map(maps.HOST_GUARDS)
         self._change = ChangeCounter(objects)
 
@@ -47,6 +53,7 @@ class FirewallMaps:
     def write_guards(self, guards: Iterable[GuardedFlow]) -> bool:
         """Add the new guards, and then delete the old ones. Return True if any differed."""
         wanted, found = dict(map(_pack_guard, guards)), dict(self._guards.items())
+        wanted |= dict.fromkeys(map(_pack_unheld, self._api_servers()), 0)
         if wanted == found:
             return False
         with self._change.under_way():
@@ -61,3 +68,8 @@ def _pack_guard(guard: GuardedFlow) -> tuple[HostGuardKey, int]:
     bits = HostConstant.GUARD_BITS + network.length
     key = HostGuardKey(bits, int(guard.egress), guard.protocol, port, peer, pack_ip(network.address))
     return key, _DHCP_SOURCE_PORTS.get(port, 0) if guard.protocol == IPPROTO_UDP else 0
+
+
+def _pack_unheld(server: Server) -> HostGuardKey:
+    bits, address = HostConstant.GUARD_BITS + HOST_BITS, parse_packed(server.host)
+    return HostGuardKey(bits, PolicyDirection.EGRESS, IPPROTO_TCP, server.port, GuardPeer.UNHELD, address)

@@ -54,7 +54,7 @@ class FirewallReconciler:
     ) -> None:
         self._config, self._kernel, self._versions, self._around, self._own = config, kernel, versions, around, own
         self._saved = saved
-        self._maps = FirewallMaps(kernel.objects)
+        self._maps = FirewallMaps(kernel.objects, lambda: around.current.api_servers)
         self._guards = around.current, guarded_flows(config, around.current)
         self.off_file = Path(config.state_directory) / OFF_FILE
         self.obstacle = self.disk_error = ""
@@ -151,6 +151,9 @@ class FirewallReconciler:
         errors = await probe_servers(each for each in self._servers() if each.name != BUS)
         servers = (BUS, *(name for name, error in errors.items() if not error))
         self._maps.write_guards(self.guards)
+        if self._versions.is_gone(confirmed := self.probation.confirmed):  # its identities may mean other peers now
+            log.warning("host version %d is lost; a rollback will open the node", confirmed)
+            self.probation = replace(self.probation, confirmed=NO_VERSION)
         cut = await self._find_cut_session(assignment.wanted)
         await self._commit(self.probation.begin(assignment, time.monotonic(), cut_session=cut, servers=servers))
 

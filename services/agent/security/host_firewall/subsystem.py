@@ -4,6 +4,7 @@ import logging
 import time
 from collections.abc import Iterable
 from contextlib import suppress
+from pathlib import Path
 from typing import Final
 
 from msgspec.structs import replace
@@ -38,6 +39,7 @@ from services.agent.network.ipcache.subsystem import IpcacheSubsystem
 from services.agent.network.mesh.subsystem import MeshSubsystem
 from services.agent.network.node.subsystem import NodeSubsystem
 from services.agent.security.host_firewall.connections import read_sockets
+from services.agent.security.host_firewall.disabled import COPIES_FILE
 from services.agent.security.host_firewall.metrics import register_state
 from services.agent.security.host_firewall.reconciler import FirewallReconciler
 from services.agent.security.host_firewall.reports import Reports
@@ -76,7 +78,10 @@ class HostFirewallSubsystem(Subsystem):
         self._report, self._since = HostReport(config.node, HostState.OPEN), 0.0
         self._deadline = 0.0, 0
         """The trial's deadline, and its Unix time in ns."""
-        saved, versions = read_saved(config), Versions(policy.reconciler, ipcache.reconciler, node.tables)
+        saved, file = read_saved(config), Path(config.state_directory) / COPIES_FILE
+        versions = Versions(policy.reconciler, ipcache.reconciler, node.tables, bus=node.bus, file=file)
+        self.copies = versions.copies
+        node.registration.accepted.subscribe(self.copies.on_registered)
         self._around = around = SurroundingsWatch(config, node.bus, saved.surroundings)
         around.set_devices(kernel.devices)
         host.follow(around.set_own_addresses)
@@ -109,6 +114,7 @@ class HostFirewallSubsystem(Subsystem):
             "table hosts": self._reports.subscribe,
             "feed hosts": self._reports.watch,
             "host firewall reports": self._reports.run,
+            "host firewall copies": self.copies.run,
         }
 
     def calls(self) -> Calls:
@@ -117,7 +123,7 @@ class HostFirewallSubsystem(Subsystem):
 
     def warnings(self) -> Iterable[str]:
         """Return problems as warnings, because they must not keep pods off the node."""
-        yield from (self._kernel.host_hooks.error, self._reports.error, self.reconciler.disk_error)
+        yield from (self._kernel.host_hooks.error, self._reports.error, self.copies.error, self.reconciler.disk_error)
         state, reason = self._report.state, self._report.reason
         if state is HostState.SUSPENDED:
             yield f"the host firewall is off, because {reason}"
@@ -193,6 +199,7 @@ class HostFirewallSubsystem(Subsystem):
             self._config.node, state, probation.confirmed, wanted, attempt, reason[:MAX_REASON_LENGTH], deadline_ns
         )
         self._reports.set_report(self._report)
+        self.copies.follow(self._report)
         if (before.state, before.wanted) != (state, wanted):
             self._since, detail = time.monotonic(), f"{state}: {reason}" if reason else state.value
             level = logging.WARNING if state in (HostState.ROLLED_BACK, HostState.SUSPENDED) else logging.INFO

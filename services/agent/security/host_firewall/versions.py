@@ -2,8 +2,10 @@
 
 from collections.abc import Iterable, Mapping
 from contextlib import suppress
+from pathlib import Path
 from typing import Final
 
+from cilia.bus import Bus
 from cilia.concurrency.notify import finishes_within
 from cilia.contracts.host_policy import VERSION_MARK
 from cilia.contracts.identities import prefix_range
@@ -12,6 +14,7 @@ from cilia.contracts.tables import ONE_SHARD, PolicyEntry, PolicyKey
 from services.agent.errors import NoPolicySlot
 from services.agent.network.ipcache.reconciler import IpcacheReconciler
 from services.agent.network.node.tables import Tables
+from services.agent.security.host_firewall.copies import VersionCopies
 from services.agent.security.policy.instructions import UNREALISED
 from services.agent.security.policy.reconciler import PolicyReconciler
 
@@ -21,9 +24,12 @@ WAIT_SECONDS: Final = 2.0
 class Versions:
     """The host versions that the node holds in its policy maps."""
 
-    def __init__(self, policy: PolicyReconciler, ipcache: IpcacheReconciler, tables: Tables) -> None:
+    def __init__(
+        self, policy: PolicyReconciler, ipcache: IpcacheReconciler, tables: Tables, *, bus: Bus, file: Path
+    ) -> None:
         self._policy, self._ipcache, self._tables = policy, ipcache, tables
         self._held: set[Identity] = set()
+        self.copies = VersionCopies(bus, file, self._is_unknown)
 
     def hold(self, versions: Iterable[Identity]) -> None:
         """Maintain exactly these versions. They must include those that the programs use."""
@@ -39,9 +45,16 @@ class Versions:
         return self._policy.slot(version) if VERSION_MARK in self._entries(version) else 0
 
     def is_lost(self, version: Identity) -> bool:
-        """Return True if a version is unknown to the policy component, or does not fit."""
+        """Return True if a version is gone, or does not fit."""
+        return version in self._policy.refused or self.is_gone(version)
+
+    def is_gone(self, version: Identity) -> bool:
+        """Return True if neither the policy component nor this node has a version's content."""
+        return self._is_unknown(version) and version not in self.copies
+
+    def _is_unknown(self, version: Identity) -> bool:
         resolved, shard = self._tables.resolved, str(version)
-        return version in self._policy.refused or (resolved.shard_complete(shard) and not resolved.rows(shard))
+        return version in self._held and resolved.shard_complete(shard) and not resolved.rows(shard)
 
     async def why_unready(self, version: Identity) -> str:
         """Wait briefly for a version and for its peers' addresses. Return what is still missing."""

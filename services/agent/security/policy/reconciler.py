@@ -236,11 +236,19 @@ class PolicyReconciler:
 
     async def wait_revision(self, revision: Revision) -> None:
         """Wait until the policy of ``revision`` is enforced or refused for every local identity."""
-        for identity in tuple(self._wanted):
+        await self._wait_subjects(revision, self._wanted)
+
+    async def wait_for_host(self, revision: Revision) -> None:
+        """Like :meth:`wait_revision`, but only for the host's versions and the shared sets."""
+        if any(map(is_host_version, self._wanted)):
+            await self._wait_subjects(revision, set(filterfalse(_is_for_pods, self._wanted)))
+
+    async def _wait_subjects(self, revision: Revision, subjects: set[Identity]) -> None:
+        for identity in tuple(subjects):
             while identity in self._wanted and self._resolved.sequence(str(identity)) < revision:
                 # The identity may cease to be wanted meanwhile.
                 await finishes_within(SHARD_WAIT_SECONDS, self._resolved.wait_sequence(str(identity), revision))
-        waited = self._wanted.copy()
+        waited = subjects & self._wanted
         for identity in waited:
             self._enqueue([identity])
         while self._pending.contains_any(waited & self._wanted):

@@ -63,3 +63,10 @@ def test_policy_explain_shows_when_node_drops_traffic_to_service_backend(cluster
     assert run.out.startswith("shop/db -> service shop/web: DENIED\n  backend 10.244.0.2:80: denied")
     assert "ingress of shop/web: denied: the rules allow it, but the node drops it (peer-not-ready)" in run.out
     assert "failed to look up whether node2 drops the flow" in run.err
+
+
+def test_policy_explain_notes_that_a_pod_is_held_for_a_firewalled_node(cluster):
+    prepare(cluster, "shop/web", "node2", held_for=("node2",))
+    allowed = cluster.answers["request.policy.explain"]
+    cluster.answers["request.policy.explain"] = replace(allowed, ingress=replace(allowed.ingress, node="node2"))
+    assert "held until the agent of node2" in cluster.run("policy", "explain", "shop/web", "node2", "80").out

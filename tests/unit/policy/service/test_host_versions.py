@@ -2,7 +2,7 @@
 
 import asyncio
 from contextlib import asynccontextmanager
-from unittest.mock import AsyncMock
+from unittest.mock import AsyncMock, Mock
 
 import pytest
 from msgspec import json
@@ -21,6 +21,7 @@ from cilia.replica.marks import Step, put_mark
 from services.policy.config import Config
 from services.policy.hosts.plan import MAX_EARLIER, Planner
 from services.policy.resolution.confirming_nodes import ConfirmingNodeFinder
+from services.policy.rollout import assembly
 from services.policy.rollout.assigner import HostAssigner
 from services.policy.rollout.requests import HostRequests
 from services.policy.rollout.writes import catch_up, write_records
@@ -73,7 +74,7 @@ class Rig:
         return self.row()
 
     async def join(self, node: str, **fields):
-        self.etcd.set(KEYS.node(node), json.encode(Node(node, "192.0.2.1", **fields)))
+        self.etcd.set(KEYS.node(node), json.encode(Node(node, "192.0.2.1", **{"has_host_firewall": True} | fields)))
         await self.settle()
         return self.row(node)
 
@@ -155,6 +156,73 @@ async def test_host_version_needs_its_author_until_some_node_has_confirmed_it(ca
         assert (await rig.apply(allow(81, "name: b"))).needs_author is (cause == "setting")
 
 
+@pytest.mark.parametrize("change", ["deletion", "no annotation", "selector", "node label"])
+async def test_removing_a_manual_policy_needs_its_author_even_if_another_node_has_the_result(change: str) -> None:
+    manual = "name: a, annotations: {cilia.io/confirm: manual}"
+    async with leader() as rig:
+        await rig.join("n1", labels=("a=b",))
+        await rig.apply(allow(80, "name: b"))
+        other = await rig.join("n2")
+        await rig.requests.report(HostReport("n2", HostState.CONFIRMED, other.wanted, other.wanted, other.attempt))
+        await rig.apply(allow(22, manual, "a: b"))
+        await rig.report_confirmed()
+        if change == "deletion":
+            rig.etcd.remove(KEY)
+        elif change == "node label":
+            await rig.join("n1")
+        else:
+            rig.store(allow(22, manual, "a: c") if change == "selector" else allow(23, labels="a: b"))
+        await rig.settle()
+        assert rig.row().needs_author
+        assert rig.row().wanted != rig.hosts.enforced("n1")
+
+
+async def test_manual_policy_needs_its_author_when_it_spreads_from_one_node_to_all() -> None:
+    async with leader(host_confirmation="manual") as rig:
+        await rig.join("n2")
+        await rig.apply(allow(22, labels="kubernetes.io/hostname: n1"))
+        await rig.report_confirmed()
+        await rig.apply(allow(22))
+        assert (rig.row("n2").needs_author, (await rig.join("n3")).needs_author) == (True, False)
+
+
+def warnings_of(rig: Rig, *, leading: bool = True) -> tuple[str, ...]:
+    return assembly.HostRollout(Mock(election=Mock(leading=leading)), rig.config, rig.informer, rig.prefixes).warnings
+
+
+async def test_status_names_the_nodes_that_are_late_rolled_back_or_wait_for_a_user(monkeypatch) -> None:
+    async with leader(host_confirmation="manual") as rig:
+        row = await rig.apply(allow(22))
+        assert warnings_of(rig) == ()
+        monkeypatch.setattr(assembly, "GRACE_SECONDS", -1)
+        assert "n1: host policy Pending: its agent has not reported" in warnings_of(rig)[0]
+        monkeypatch.undo()
+        for state, text in (("Probation", "run 'cilia policy confirm' to keep it"), ("RolledBack", "why")):
+            await rig.requests.report(HostReport("n1", HostState(state), 0, row.wanted, row.attempt, "why"))
+            await rig.settle()
+            assert (warnings_of(rig), warnings_of(rig, leading=False)) == ((f"n1: host policy {state}: {text}",), ())
+        await rig.report_confirmed()
+        assert warnings_of(rig) == ()
+
+
+@pytest.mark.parametrize(("in_agent", "text"), [(True, assembly.ONLY_IN_AGENT), (False, assembly.ONLY_HERE)])
+async def test_each_replica_warns_of_an_agent_with_the_opposite_setting(in_agent: bool, text: str) -> None:
+    async with leader() as rig:
+        rig.hosts.is_enabled = not in_agent
+        await rig.join("n1", has_host_firewall=in_agent)
+        assert warnings_of(rig) == warnings_of(rig, leading=False) == (f"n1: {text}",)
+        await rig.join("n1", has_host_firewall=not in_agent)
+        assert (warnings_of(rig), bool(rig.hosts.index.labels)) == ((), rig.hosts.is_enabled)
+
+
+async def test_node_stops_counting_as_confirmed_when_an_agent_without_a_firewall_takes_over() -> None:
+    async with leader() as rig:
+        await rig.apply(allow(22))
+        await rig.report_confirmed()
+        await rig.join("n1", has_host_firewall=False)
+        assert (rig.hosts.describe("n1").state, rig.hosts.enforced("n1")) == (HostState.SUSPENDED, 0)
+
+
 async def test_probation_of_a_dead_agent_counts_as_rolled_back() -> None:
     async with leader() as rig:
         row = await rig.apply(allow(22))
@@ -203,6 +271,7 @@ async def test_restored_etcd_keeps_confirmed_host_version_and_assigns_nothing_un
     async with leader() as rig:
         backup = rig.etcd.back_up()
         row = await rig.apply(allow(22))
+        await rig.requests.confirm(ConfirmHosts())
         await rig.report_confirmed()
         rig.etcd.restore(backup)
         for component in ("ipam", "identity"):
@@ -214,7 +283,7 @@ async def test_restored_etcd_keeps_confirmed_host_version_and_assigns_nothing_un
         await asyncio.sleep(0.05)
         assert (rig.row(), rig.resolved()) == (None, {row.wanted})
         again = await rig.apply(allow(22), put_mark(KEYS, "ipam", 1, Step.RELEASED))
-        assert (again.wanted, again.attempt) == (row.wanted, row.attempt)
+        assert (again.wanted, again.attempt, again.author_confirmed) == (row.wanted, row.attempt, False)
 
 
 @pytest.mark.parametrize(("section", "confirming"), [("ingress", ()), ("ingressDeny", ("n1",))])
@@ -240,10 +309,16 @@ async def test_invalid_host_report_is_refused(field: str, value: object) -> None
         assert refused.value.problem.field == field
 
 
-def test_agent_may_report_and_read_only_its_own_host_version() -> None:
+def test_agent_may_report_offer_and_hear_host_versions_only_for_its_own_node() -> None:
     publish, subscribe = of_agent(Subjects("c"), "n1")
     found = {each.removeprefix("cilia.v1.c.") for each in publish + subscribe if ".host" in each or "confirm" in each}
-    assert found == {"request.policy.host-report.n1", "snapshot.hosts.n1", "delta.hosts.n1"}
+    assert found == {
+        "request.policy.host-report.n1",
+        "request.policy.host-offer.n1",
+        "request.policy.host-version",
+        "snapshot.hosts.n1",
+        "delta.hosts.n1",
+    }
 
 
 async def test_thousands_of_nodes_share_one_host_version_and_are_listed_in_pages() -> None:

@@ -2,6 +2,7 @@
 
 import asyncio
 from pathlib import Path
+from unittest.mock import AsyncMock
 
 import pytest
 from msgspec.structs import replace
@@ -36,6 +37,7 @@ class Cluster:
     """The bus and the nodes table, as n1 sees them. n2 and n3 must confirm, and n2 is dead."""
 
     subjects = Subjects("test")
+    open_hosts, wait_for_host = (), None
 
     def __init__(self, size=4):
         self.nodes = {f"n{n}": Node(f"n{n}", f"192.0.2.{n}", pod_cidrs=(f"10.{n}.0.0/24",)) for n in range(1, size + 1)}
@@ -53,6 +55,7 @@ class Cluster:
             endpoints=self.endpoints,
             nodes=self,
             renew_flows=self.renewed.append,
+            wait_for_host=self.wait_for_host,
         )
 
     async def wait_complete(self): ...
@@ -67,7 +70,7 @@ class Cluster:
             raise NoResponders("peer", subject)
         if isinstance(message, WaitKnown):
             self.questions.append(message)
-            return ConfirmingNodes(5, False, confirming=self.confirming)
+            return ConfirmingNodes(5, False, confirming=self.confirming, open_hosts=self.open_hosts)
         return Empty()
 
     async def connect(self, new=VAULT):
@@ -183,3 +186,19 @@ async def test_full_map_keeps_previous_hold_and_tracks_entries_that_fitted():
         table.replace(7, {Prefix(n): 2 for n in range(1, 5)})
     assert table.entries == HoldMap(objects).entries == {7: {Prefix(0, 0): 1, Prefix(1): 2, Prefix(2): 2}}
     assert await table.is_intact()
+
+
+@in_fake_time
+async def test_new_pod_waits_for_its_own_host_policy_and_is_held_for_silent_hosts_that_have_one():
+    cluster = Cluster()
+    cluster.dead, cluster.open_hosts, cluster.wait_for_host = {"n2", "n3"}, ("n3",), AsyncMock()
+    cluster.restart()
+    await cluster.connect()
+    cluster.wait_for_host.assert_awaited_once_with(5)
+    for _ in range(2):
+        assert cluster.held() == [*DEAD_BLOCK, "10.3.0.0/24", "192.0.2.2/32"]
+        cluster.restart()
+        await cluster.run_a_while()
+    cluster.dead.clear()
+    await cluster.run_a_while()
+    assert cluster.held() == []
