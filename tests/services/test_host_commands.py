@@ -115,6 +115,13 @@ async def test_changes_that_cut_open_connections_need_force(cluster: Cluster) ->
     await cluster.cilia("policy delete ssh base")
 
 
+async def test_deleting_a_manual_policy_asks_for_confirmation(cluster: Cluster) -> None:
+    manual = json.loads(host_policy("manual", ON_N1, ingress=[on_port(22)]))
+    manual["metadata"]["annotations"] = {hosts.CONFIRM: "manual"}
+    await cluster.cilia("policy apply -f -", f"{CLOSED}\n---\n{json.dumps(manual)}")
+    assert "run 'cilia policy confirm'" in await cluster.cilia("policy delete manual")
+
+
 async def test_explain_follows_the_enforced_version_guards_and_frontends(cluster: Cluster) -> None:
     await cluster.cilia("apply -f -", f"{SSH}\n---{NODE_PORT}")
     await cluster.reach(HostState.CONFIRMED)

@@ -11,6 +11,7 @@ from msgspec import Struct
 from msgspec.structs import fields
 
 from cilia.contracts.announcement_objects import AdvertisementType
+from cilia.contracts.host_policy import HostState
 from cilia.contracts.ipam import Granted
 from cilia.contracts.messages import Problem, ProblemCode, Reply
 from cilia.contracts.services import ServiceType
@@ -148,7 +149,7 @@ def test_enum_is_encoded_as_its_string_value(kind: type[Struct], name: str, choi
     body = fields_of(sample_of(kind))
     is_many = get_origin(get_type_hints(kind)[name]) is tuple
     for each in choice:
-        assert each.value == each.value.lower() or choice in (ServiceType, AdvertisementType)  # words of manifests
+        assert each.value == each.value.lower() or choice in (ServiceType, AdvertisementType, HostState)  # Kubernetes'
         found = getattr(decode(kind, {**body, name: [each.value] if is_many else each.value}), name)
         assert (found[0] if is_many else found) is each
 

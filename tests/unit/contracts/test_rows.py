@@ -23,7 +23,7 @@ from cilia.contracts.announcements import (
     ServiceChoice,
 )
 from cilia.contracts.distribution import Beacon, Delta, DeltaBatch, SnapshotChunk, SnapshotRequest
-from cilia.contracts.host_policy import HostAssignment
+from cilia.contracts.host_policy import HostAssignment, Part
 from cilia.contracts.ids import EndpointId, Identity, NodeName
 from cilia.contracts.mesh import Cluster
 from cilia.contracts.pod_names import PodNames
@@ -63,6 +63,7 @@ from tests.unit.contracts.drawing import ROWS, fields_where, is_required, sample
 every_row = pytest.mark.parametrize("kind", ROWS, ids=lambda kind: kind.__name__)
 
 LAYOUTS: dict[type[Struct], tuple[str, ...]] = {
+    Part: ("key", "digest", "specs"),
     HostAssignment: (
         "wanted",
         "attempt",
