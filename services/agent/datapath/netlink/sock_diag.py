@@ -3,6 +3,7 @@
 import errno
 import os
 import struct
+import sys
 from collections.abc import Collection, Iterable, Iterator
 from itertools import product
 from socket import AF_INET, AF_INET6, IPPROTO_TCP, IPPROTO_UDP
@@ -24,6 +25,10 @@ REQUEST: Final = struct.Struct("=BB2xI48s")
 RESPONSE: Final = struct.Struct("=4x48s20x")
 PEER: Final = struct.Struct("=24x16s")
 ENDS: Final = struct.Struct("!4xHH16s16s")
+INFO: Final = 2
+INFO_REQUEST: Final = struct.Struct("=BBBxI48s")
+DATA_SEGMENTS_IN: Final = slice(152, 156)
+"""Place of tcpi_data_segs_in within ``struct tcp_info``."""
 COOKIE: Final = struct.Struct("=40xII")
 OPERATION: Final = struct.Struct("=BBH")
 HOST_CONDITION: Final = struct.Struct("=BB2xi")
@@ -77,14 +82,18 @@ class SockDiag(RtNetlink):
                 (address,) = PEER.unpack_from(response)
                 yield address if family == AF_INET6 else IPV4_MAPPED + address[:4]
 
-    def ends(self, protocol: int, state: int, port: int = 0) -> Iterator[tuple[Peer, Peer]]:
-        """Yield the local and the remote end of the sockets in a state, at a local port or any."""
+    def ends(self, protocol: int, state: int, port: int = 0) -> Iterator[tuple[Peer, Peer, int]]:
+        """Yield the sockets in a state, at a local port or at any.
+
+        Each has its local end, its remote end, and the number of TCP data segments received.
+        """
         for family in (AF_INET, AF_INET6):
-            request = REQUEST.pack(family, protocol, 1 << state, port.to_bytes(2))
+            request = INFO_REQUEST.pack(family, protocol, 1 << INFO - 1, 1 << state, port.to_bytes(2))
             for response in self.dump(SOCK_DIAG_BY_FAMILY, request):
                 local_port, remote_port, *addresses = ENDS.unpack_from(response)
                 local, remote = (each if family == AF_INET6 else IPV4_MAPPED + each[:4] for each in addresses)
-                yield (local, local_port), (remote, remote_port)
+                segments = attributes(response[RESPONSE.size :]).get(INFO, b"")[DATA_SEGMENTS_IN]
+                yield (local, local_port), (remote, remote_port), int.from_bytes(segments, sys.byteorder)
 
     def destroy(self, sockets: Iterable[ConnectedSocket]) -> int:
         """Abort sockets with ECONNABORTED, and return how many still existed.

@@ -4,6 +4,7 @@ from collections.abc import Mapping
 from functools import partial
 
 from cilia.contracts.agent_events import AgentEventKind
+from cilia.contracts.host_policy import is_host_version
 from cilia.contracts.ids import Identity, Revision
 from cilia.contracts.node_health import PeerHealth
 from cilia.contracts.policy_edits import MAX_IDENTITIES
@@ -42,7 +43,8 @@ def record_endpoint_change(log: EventLog, before: Pod | None, pod: Pod) -> None:
 def record_policy_change(log: EventLog, realised: Mapping[Identity, Revision]) -> None:
     """Log that a policy revision was programmed into the kernel."""
     revision = max(realised.values())
-    subjects = f"identity {min(realised)}" if len(realised) == 1 else f"{len(realised)} identities"
+    noun = "host version" if is_host_version(min(realised)) else "identity"
+    subjects = f"{noun} {min(realised)}" if len(realised) == 1 else f"{len(realised)} identities"
     previous = log.latest(AgentEventKind.POLICY_REALISED)
     log.add(
         AgentEventKind.POLICY_REALISED,

@@ -14,6 +14,8 @@ from services.agent.datapath.netlink.sock_diag import CLOSED, ESTABLISHED, LISTE
 from services.agent.security.host_firewall.guards import Server
 
 CONNECT_SECONDS: Final = 2.0
+LOGIN_SEGMENTS: Final = 32
+"""An ordinary SSH client sends fewer data segments than this while it tries to log in."""
 
 
 def read_sockets(own: Set[int]) -> tuple[list[tuple[int, int]], list[HostConnection]]:
@@ -21,23 +23,23 @@ def read_sockets(own: Set[int]) -> tuple[list[tuple[int, int]], list[HostConnect
     listening, connections = list[tuple[int, int]](), list[HostConnection]()
     with SockDiag() as sockets:
         for protocol, waiting in ((IPPROTO_TCP, LISTENING), (IPPROTO_UDP, CLOSED)):
-            ports = {port for (local, port), _ in sockets.ends(protocol, waiting) if not _is_loopback(local)}
+            ports = {port for (local, port), *_ in sockets.ends(protocol, waiting) if not _is_loopback(local)}
             listening += ((protocol, port) for port in sorted(ports))
             connections += (
                 HostConnection(port not in ports, protocol, _text(local), port, _text(remote), remote_port)
-                for (local, port), (remote, remote_port) in sockets.ends(protocol, ESTABLISHED)
+                for (local, port), (remote, remote_port), _ in sockets.ends(protocol, ESTABLISHED)
                 if unpack_ip(remote) not in own and not _is_loopback(remote)
             )
     return listening, connections
 
 
-def read_clients(ports: Collection[int], own: Set[int]) -> list[HostConnection]:
-    """Return the TCP connections from other hosts to some ports. Blocks."""
+def read_clients(ports: Collection[int], own: Set[int]) -> list[tuple[HostConnection, bool]]:
+    """Return the SSH connections from other hosts, and whether each has logged in. Blocks."""
     with SockDiag() as sockets:
         return [
-            HostConnection(False, IPPROTO_TCP, _text(local), port, _text(remote), remote_port)
+            (HostConnection(False, IPPROTO_TCP, _text(local), port, _text(remote), remote_port), count > LOGIN_SEGMENTS)
             for port in ports
-            for (local, _), (remote, remote_port) in sockets.ends(IPPROTO_TCP, ESTABLISHED, port)
+            for (local, _), (remote, remote_port), count in sockets.ends(IPPROTO_TCP, ESTABLISHED, port)
             if unpack_ip(remote) not in own and not _is_loopback(remote)
         ]
 

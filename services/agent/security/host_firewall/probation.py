@@ -4,7 +4,7 @@ Times are seconds of CLOCK_MONOTONIC. The BPF programs end a trial at its deadli
 a rollback here only records what they have done.
 """
 
-from typing import Final, Self
+from typing import Final, NamedTuple, Self
 
 from msgspec import Struct
 from msgspec.structs import replace
@@ -22,6 +22,16 @@ class Objection(Struct, frozen=True):
     reason: str
     is_final: bool = False
     """Only a user can start another attempt."""
+    is_lasting: bool = False
+    """It holds even after its cause is gone, until a user confirms the version."""
+
+
+class CutSession(NamedTuple):
+    """An open SSH session that a version denies."""
+
+    client: str
+    has_logged_in: bool = False
+    """The session still counts after sshd has closed it, as with a short ClientAliveInterval."""
 
 
 UNCHECKED: Final = Objection("the agent has not checked its connections")
@@ -50,16 +60,13 @@ class Trial(Struct, frozen=True):
         return assignment is not None and (self.version, self.attempt) == (assignment.wanted, assignment.attempt)
 
 
-def find_objection(assignment: HostAssignment, cut_session: str) -> Objection | None:
-    """Return the objection that only a user can lift.
-
-    Args:
-        cut_session: The client of an open SSH session that the version cuts, or an empty string.
-    """
+def find_objection(assignment: HostAssignment, cut_session: CutSession | None) -> Objection | None:
+    """Return the objection that only a user can lift."""
     if assignment.author_confirmed:
         return None
     if cut_session:
-        return Objection(f"the policy cuts the SSH session from {cut_session}", is_final=True)
+        reason = f"the policy cuts the SSH session from {cut_session.client}"
+        return Objection(reason, is_final=True, is_lasting=cut_session.has_logged_in)
     return UNCONFIRMED if assignment.needs_author else None
 
 
@@ -87,7 +94,9 @@ class Probation(Struct, frozen=True):
             return True
         return (assignment.author_confirmed or not self.failed.objection.is_final) and now >= self.failed.retry_at
 
-    def begin(self, assignment: HostAssignment, now: float, *, cut_session: str, servers: tuple[str, ...]) -> Self:
+    def begin(
+        self, assignment: HostAssignment, now: float, *, cut_session: CutSession | None, servers: tuple[str, ...]
+    ) -> Self:
         """Begin a trial, in place of any other."""
         retries = self.failed.retries + 1 if self.failed and self.failed.is_for(assignment) else 0
         if self.trial:  # it may be the reason why some servers did not respond
@@ -100,6 +109,8 @@ class Probation(Struct, frozen=True):
         """Apply the result of the checks. After the deadline, they have tested the old version."""
         if not (self.trial and self.trial.is_for(assignment) and now < self.trial.deadline):
             return self.follow(assignment, now)
+        if self.trial.objection.is_lasting and not (assignment and assignment.author_confirmed):
+            return self
         if objection:
             return replace(self, trial=replace(self.trial, objection=objection))
         return type(self)(self.trial.version)

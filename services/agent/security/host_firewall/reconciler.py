@@ -21,7 +21,7 @@ from services.agent.datapath.loader.host_hooks import OFF_FILE
 from services.agent.security.host_firewall.connections import probe_servers, read_clients
 from services.agent.security.host_firewall.guards import BUS, ETCD, ISSUER, Server, guarded_flows
 from services.agent.security.host_firewall.maps import FirewallMaps
-from services.agent.security.host_firewall.probation import Objection, Probation, Trial, find_objection
+from services.agent.security.host_firewall.probation import CutSession, Objection, Probation, Trial, find_objection
 from services.agent.security.host_firewall.saved import Saved, write_saved
 from services.agent.security.host_firewall.surroundings import SurroundingsWatch
 from services.agent.security.host_firewall.versions import Versions
@@ -150,7 +150,6 @@ class FirewallReconciler:
     async def _begin(self, assignment: HostAssignment) -> None:
         errors = await probe_servers(each for each in self._servers() if each.name != BUS)
         servers = (BUS, *(name for name, error in errors.items() if not error))
-        self._maps.write_guards(self.guards)
         if self._versions.is_gone(confirmed := self.probation.confirmed):  # its identities may mean other peers now
             log.warning("host version %d is lost; a rollback will open the node", confirmed)
             self.probation = replace(self.probation, confirmed=NO_VERSION)
@@ -166,8 +165,8 @@ class FirewallReconciler:
         failures = (f"a new connection to {name} failed: {error}" for name, error in errors.items() if error)
         return next(map(Objection, failures), None)
 
-    async def _find_cut_session(self, version: Identity) -> str:
-        """Return the client of an SSH session that a version denies, and the confirmed one allows.
+    async def _find_cut_session(self, version: Identity) -> CutSession | None:
+        """Return an SSH session that a version denies, and the confirmed one allows.
 
         Such a session is older than the trial, because the trial would not have let it open.
         """
@@ -175,15 +174,16 @@ class FirewallReconciler:
         sessions = await self._kernel.readers.run(read_clients, self._config.host_ssh_ports, self._own())
         # It runs in this thread, because it shares scratch memory with the agent's DNS programs.
         with await self._kernel.links.run(self._kernel.host_hooks.open_verdict_program) as program:
-            for each in sessions:
+            self._maps.write_guards(self.guards)  # an open node has none
+            for each, has_logged_in in sorted(sessions, key=lambda session: not session[1]):
                 ends = parse_packed(each.remote_address), parse_packed(each.local_address)
                 query = structs.HostQuery(
                     *ends, each.remote_port, each.local_port, 0, IPPROTO_TCP, PolicyDirection.INGRESS
                 )
                 was_denied, is_denied = (program.test_run(query._replace(slot=slot).pack()).retval for slot in slots)
                 if is_denied and not was_denied:
-                    return each.remote_address
-        return ""
+                    return CutSession(each.remote_address, has_logged_in)
+        return None
 
     async def _commit(self, probation: Probation) -> None:
         """Enforce a state and save it. A trial is saved first, so that a crash cannot hide it."""
