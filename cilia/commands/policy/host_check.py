@@ -58,7 +58,7 @@ async def check_hosts(arguments: argparse.Namespace, session: Session, request: 
         if not (arguments.force or is_dry):
             raise
         cuts = HostCuts(len(hosts))
-    for title, lines in (("open connections", cuts.connections), ("recorded flows", cuts.flows)):
+    for title, lines in {"open connections": cuts.connections, "recorded flows": cuts.flows}.items():
         if lines:
             warn(f"the change cuts these {title} of nodes:")
             more = [f"and {len(lines) - MAX_LISTED:,} more"] if len(lines) > MAX_LISTED else []

@@ -73,8 +73,8 @@ def _print_details(node: str, firewall: HostFirewall) -> None:
         say(f"  {text} {', '.join(some)}")
     say(f"open connections of {node}:")
     for each in firewall.connections:
-        port, way = (each.remote_port, "to") if each.egress else (each.local_port, "from")
-        say(f"  {port}/{protocol_name(each.protocol)} {way} {each.remote_address}")
+        number, way = (each.remote_port, "to") if each.egress else (each.local_port, "from")
+        say(f"  {number}/{protocol_name(each.protocol)} {way} {each.remote_address}")
 
 
 async def confirm_hosts(arguments: argparse.Namespace, session: Session) -> None:

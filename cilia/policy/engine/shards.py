@@ -136,7 +136,7 @@ class Shards:
         if self.is_shared:
             groups[SHARED_RULES] = self.groups.group_for(LayerKey(self._shared_specs, self._enforcement))
         for version, key in self._hosts.take_changes().items():
-            groups[version] = key and self.groups.group_for(key)
+            groups[version] = self.groups.group_for(key) if key else None
         return self.groups.assign(groups), described
 
     def _may_layer(self, subject: Peer) -> bool:

@@ -133,7 +133,7 @@ def _peer_field(subject: FlowEnd, peer: FlowEnd, home: LocalScope) -> tuple[str,
 
 
 def _subject_field(subject: FlowEnd) -> dict[str, Any]:
-    if subject.peer.identity == Reserved.HOST and (name := subject.peer.labels.get((NODE, HOSTNAME_LABEL))):
+    if subject.peer.identity == Reserved.HOST.value and (name := subject.peer.labels.get((NODE, HOSTNAME_LABEL))):
         return {"nodeSelector": {"matchLabels": {HOSTNAME_LABEL: name}}}
     return {"endpointSelector": _selector_for(subject)}
 

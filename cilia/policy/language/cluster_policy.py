@@ -131,7 +131,7 @@ def _read_list(at: Field, is_reduced: bool) -> list[Field]:
 
 def _read_choice(at: Field, *names: str) -> tuple[str, Field]:
     """Return the only field of a mapping, with its name."""
-    found = [*at.mapping().only(*names)]
+    found: list[tuple[str, Field]] = [*at.mapping().only(*names)]
     if len(found) != 1:
         at.refuse(f"needs exactly one of {', '.join(names)}")
     return found[0]

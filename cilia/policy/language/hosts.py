@@ -28,7 +28,8 @@ def check_host_rule(body: Mapping, authentication: Authentication) -> None:
 def warn_of_named_ports(body: Mapping) -> None:
     """Warn if an ingress rule names a port of the node."""
     for ports in map(Field.mapping, body.listed("toPorts")):
-        if names := [each.name for each in ports.read("ports", cilium_ports, ()) if isinstance(each, NamedPort)]:
+        listed: tuple[object, ...] = ports.read("ports", cilium_ports, ())
+        if names := [each.name for each in listed if isinstance(each, NamedPort)]:
             ports.require("ports").warn(f"the port name {names[0]!r} matches nothing, because nodes name no ports")
 
 

@@ -34,7 +34,8 @@ class NodeIndex:
                 (needed if each.operator in (Operator.IN, Operator.EXISTS) else excluded).append(self._find(each))
             elif not each.admits(node_view({})):
                 return set()
-        found = set(min(needed, key=len))
+        needed.sort(key=len)
+        found = set(needed[0])
         for nodes in needed:
             found = set(filter(nodes.__contains__, found))
         for nodes in excluded:

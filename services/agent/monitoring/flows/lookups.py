@@ -260,7 +260,7 @@ class NameLookup:
             return None
         egress = event.direction == PolicyDirection.EGRESS
         identity = Identity(event.identity[egress == bool(event.is_reply)])  # egress is the initiator's
-        if identity == Reserved.HOST and (version := self.host_version()):
+        if identity == Identity(Reserved.HOST) and (version := self.host_version()):
             return Subject(version, egress, 0)
         return Subject(identity, egress, self._in_force(identity))
 
