@@ -36,6 +36,7 @@ struct {
 __noinline int track_host_fragment(const struct host_context *host)
 {
 	struct host_fragment_key key;
+	__u32 now = coarse_now();
 	const __u32 *sent;
 
 	if (!host)
@@ -43,11 +44,11 @@ __noinline int track_host_fragment(const struct host_context *host)
 	key = (struct host_fragment_key){host->packet.source, host->packet.destination,
 					 host->packet.fragment_id};
 	if (host->packet.fragment == FRAGMENT_FIRST)
-		return bpf_map_update_elem(&cilia_host_fragments, &key, &host->now, BPF_ANY)
+		return bpf_map_update_elem(&cilia_host_fragments, &key, &now, BPF_ANY)
 			   ? -DROP_CT_CREATE
 			   : 0;
 	sent = bpf_map_lookup_elem(&cilia_host_fragments, &key);
-	return sent && host->now - *sent < ticks_per_second ? 0 : -DROP_FRAGMENT_UNKNOWN;
+	return sent && now - *sent < ticks_per_second ? 0 : -DROP_FRAGMENT_UNKNOWN;
 }
 
 /* Return true if an ICMP error is about a packet that has passed. The host sends errors only about

@@ -117,14 +117,16 @@ static __always_inline bool is_before(__u32 now, __u32 until)
 __noinline bool load_host_flow(struct host_context *host)
 {
 	const struct host_flow *flow;
+	struct nat_key key;
 
 	if (!host)
 		return false;
-	if ((flow = bpf_map_lookup_elem(&cilia_host_outbound, &host->key)))
+	key = host->key; /* Linux 6.1 accepts no argument's memory as a map's key or value */
+	if ((flow = bpf_map_lookup_elem(&cilia_host_outbound, &key)))
 		host->table = HOST_TABLE_OUTBOUND;
-	else if ((flow = bpf_map_lookup_elem(&cilia_host_inbound, &host->key)))
+	else if ((flow = bpf_map_lookup_elem(&cilia_host_inbound, &key)))
 		host->table = HOST_TABLE_INBOUND;
-	else if ((flow = bpf_map_lookup_elem(&cilia_host_young, &host->key)))
+	else if ((flow = bpf_map_lookup_elem(&cilia_host_young, &key)))
 		host->table = HOST_TABLE_YOUNG;
 	else
 		return false;
@@ -148,29 +150,33 @@ static __always_inline void begin_host_flow(struct host_context *host, __u32 kin
 /* Store `host->flow`. A failure is ignored, because the next packet is then evaluated again. */
 __noinline int store_host_flow(struct host_context *host)
 {
+	struct host_flow flow;
+	struct nat_key key;
 	__u32 previous;
 
 	if (!host)
 		return 0;
 	previous = host->table;
 	host->flow.seen = host->now;
+	key = host->key;
+	flow = host->flow;
 	if (host->flow.direction == POLICY_EGRESS && host->flow.kind != HOST_FLOW_FORWARDED) {
-		bpf_map_update_elem(&cilia_host_outbound, &host->key, &host->flow, BPF_ANY);
+		bpf_map_update_elem(&cilia_host_outbound, &key, &flow, BPF_ANY);
 		host->table = HOST_TABLE_OUTBOUND;
 	} else if (host->is_known) {
-		bpf_map_update_elem(&cilia_host_inbound, &host->key, &host->flow, BPF_ANY);
+		bpf_map_update_elem(&cilia_host_inbound, &key, &flow, BPF_ANY);
 		host->table = HOST_TABLE_INBOUND;
 	} else {
-		bpf_map_update_elem(&cilia_host_young, &host->key, &host->flow, BPF_ANY);
+		bpf_map_update_elem(&cilia_host_young, &key, &flow, BPF_ANY);
 		host->table = HOST_TABLE_YOUNG;
 	}
 	if (previous == host->table)
 		return 0;
 	if (previous == HOST_TABLE_OUTBOUND)
-		bpf_map_delete_elem(&cilia_host_outbound, &host->key);
+		bpf_map_delete_elem(&cilia_host_outbound, &key);
 	else if (previous == HOST_TABLE_INBOUND)
-		bpf_map_delete_elem(&cilia_host_inbound, &host->key);
+		bpf_map_delete_elem(&cilia_host_inbound, &key);
 	else if (previous == HOST_TABLE_YOUNG)
-		bpf_map_delete_elem(&cilia_host_young, &host->key);
+		bpf_map_delete_elem(&cilia_host_young, &key);
 	return 0;
 }

@@ -23,6 +23,7 @@
 __noinline int divert_to_proxy(struct __sk_buff *ctx, struct host_context *host)
 {
 	struct host_proxied proxied = {.ifindex = ctx->ifindex};
+	struct nat_key key;
 
 	if (!host || !host->is_leaving)
 		return -DROP_CT_INVALID;
@@ -33,10 +34,11 @@ __noinline int divert_to_proxy(struct __sk_buff *ctx, struct host_context *host)
 		return -DROP_INVALID_PACKET;
 	proxied.identity = host->decision.peer.identity;
 	proxied.is_guarded = host->decision.is_exempt;
-	copy_words(&host->other, &host->key, sizeof(host->other));
-	host->other.local_port = 0;
-	if (bpf_map_update_elem(&cilia_host_proxied, &host->key, &proxied, BPF_ANY) ||
-	    bpf_map_update_elem(&cilia_host_proxied, &host->other, &proxied, BPF_ANY))
+	key = host->key;
+	if (bpf_map_update_elem(&cilia_host_proxied, &key, &proxied, BPF_ANY))
+		return -DROP_CT_CREATE;
+	key.local_port = 0;
+	if (bpf_map_update_elem(&cilia_host_proxied, &key, &proxied, BPF_ANY))
 		return -DROP_CT_CREATE;
 	return send_to_proxy(ctx);
 }
@@ -47,18 +49,20 @@ static __always_inline bool open_upstream(struct __sk_buff *ctx, struct host_con
 {
 	const struct host_proxied *template;
 	struct host_proxied proxied;
+	struct nat_key key;
 
 	host_key_of(&host->packet, true, &host->key);
-	copy_words(&host->other, &host->key, sizeof(host->other));
-	host->other.local_port = 0;
-	template = bpf_map_lookup_elem(&cilia_host_proxied, &host->other);
+	key = host->key;
+	key.local_port = 0;
+	template = bpf_map_lookup_elem(&cilia_host_proxied, &key);
 	if (!template || socket_of(ctx, &host->key) == SOCKET_CONNECTED)
 		return false;
 	proxied = *template;
 	proxied.is_upstream = true;
 	host->flow = (struct host_flow){.direction = POLICY_EGRESS, .kind = HOST_FLOW_UPSTREAM};
 	store_host_flow(host);
-	return !bpf_map_update_elem(&cilia_host_proxied, &host->key, &proxied, BPF_ANY);
+	key.local_port = host->key.local_port;
+	return !bpf_map_update_elem(&cilia_host_proxied, &key, &proxied, BPF_ANY);
 }
 
 /* Forward a segment that the proxy sends for the host; returns a verdict. */
