@@ -115,6 +115,8 @@ def find_lacking(hosts: HostCache, key: str, selected: Collection[NodeName], uns
         needed, confirmed = hosts.needed.get(host.node), hosts.stored.content(host.confirmed) or OPEN
         if needed is None or host.state is HostState.SUSPENDED or needed.audit != confirmed.audit:
             return True
+        if any(not each.specs and each.key not in hosts.catalog.sources for each in confirmed.parts):
+            return True  # it still has the addresses of a deleted CIDR group
         return any(each not in confirmed.parts for each in needed.parts if each.key == key or not each.specs)
 
     if not unsettled or key not in hosts.catalog.policies:

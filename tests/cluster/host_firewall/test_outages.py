@@ -5,7 +5,8 @@ import pytest
 from cilia.contracts.host_policy import HostState
 from laboratory.faults.etcd_backups import restore_snapshot, save_snapshot
 from laboratory.traffic.echo_servers import echoing
-from laboratory.wait import wait_while
+from laboratory.wait import wait_until, wait_while
+from services.agent.security.host_firewall.disabled import COPIES_FILE
 from tests.cluster.host_firewall.scene import CLOSED, OPEN, apps, cidrs, expect, host_policy, rule, wrong_verdicts
 
 pytestmark = [pytest.mark.cluster, pytest.mark.timeout(300)]
@@ -43,14 +44,17 @@ async def test_node_rolls_back_to_a_version_that_only_its_agent_remembers(scene,
     save_snapshot(cluster, tmp_path / "backup")
     scene.apply(host_policy(ingress=[rule(OPEN, fromCIDR=cidrs(scene.world))]))
     confirmed = scene.hosts()["node2"].confirmed
-    components = [name for name in cluster.state.processes if name.startswith("service/")]
+    kept, lost = (cluster.layout.node_state(node) / COPIES_FILE for node in ("node2", "node3"))
+    await wait_until(lambda: str(confirmed) in kept.read_text())
+    components = [name for name in cluster.state.processes if name.startswith(("service/", "agent/node3"))]
     for name in components:
         cluster.kill(name)
+    lost.unlink()
     restore_snapshot(cluster, tmp_path / "backup")
     for name in components:
         cluster.start(name, wait=False)
-    async with echoing([scene.node], tcp=(OPEN, CLOSED)):
+    async with echoing(scene.nodes, tcp=(OPEN, CLOSED)):
         await wait_while(lambda: wrong_verdicts(denied=[(*inbound, OPEN)]))  # the backup's policy is on probation
         await scene.wait_for(HostState.ROLLED_BACK)
-        await expect([(*inbound, OPEN)], [(*inbound, CLOSED)])
-    assert scene.hosts()["node2"].confirmed == confirmed
+        await expect([(*inbound, OPEN), (scene.world, scene.nodes[2], OPEN)], [(*inbound, CLOSED)])
+    assert [each.confirmed for each in scene.hosts().values()] == [confirmed, confirmed, 0]

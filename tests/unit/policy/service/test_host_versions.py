@@ -20,6 +20,7 @@ from cilia.policy.language.parse import parse_policies
 from cilia.replica.marks import Step, put_mark
 from services.policy.config import Config
 from services.policy.hosts.plan import MAX_EARLIER, Planner
+from services.policy.hosts.progress import find_lacking
 from services.policy.resolution.confirming_nodes import ConfirmingNodeFinder
 from services.policy.rollout import assembly
 from services.policy.rollout.assigner import HostAssigner
@@ -221,6 +222,17 @@ async def test_node_stops_counting_as_confirmed_when_an_agent_without_a_firewall
         await rig.report_confirmed()
         await rig.join("n1", has_host_firewall=False)
         assert (rig.hosts.describe("n1").state, rig.hosts.enforced("n1")) == (HostState.SUSPENDED, 0)
+
+
+async def test_host_policy_is_not_in_force_while_a_node_keeps_a_deleted_cidr_group() -> None:
+    async with leader() as rig:
+        await rig.apply(manifest("externalCIDRs: [10.0.0.0/8]", "name: lan", "CiliumCIDRGroup"))
+        await rig.apply(manifest("nodeSelector: {}, ingress: [fromCIDRSet: [cidrGroupRef: lan]]"))
+        await rig.report_confirmed()
+        rig.etcd.remove(KEYS.policy("CiliumCIDRGroup//lan"))
+        await rig.settle()
+        host = rig.hosts.describe("n1")
+        assert find_lacking(rig.hosts, KEYS.object_key(KEY), ["n1"], {"n1": host}) == [host]
 
 
 async def test_probation_of_a_dead_agent_counts_as_rolled_back() -> None:

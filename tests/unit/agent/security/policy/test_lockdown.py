@@ -1,10 +1,13 @@
 """With lockdown, an identity whose policy does not fit loses all traffic until it fits."""
 
+from unittest.mock import AsyncMock
+
 import pytest
 
-from cilia.contracts.agent import AwaitPolicy, EndpointState, PolicyEnforced, RuleNeeds
+from cilia.contracts.agent import AwaitAddresses, AwaitPolicy, EndpointState, PolicyEnforced, RuleNeeds
 from cilia.contracts.host_policy import HOST_VERSIONS
 from cilia.contracts.ids import Identity
+from cilia.contracts.messages import Empty
 from cilia.contracts.tables import SubjectKey
 from cilia.errors import Refused
 from tests.unit.agent.api.test_calls import Setting
@@ -95,3 +98,16 @@ async def test_host_version_keeps_its_entries_and_is_never_locked_down(entries):
         agent.table.commit(rows, (), sequence=5, shard=str(version))
         await until(lambda: agent.acknowledged or agent.reconciler.refused)
         assert (agent.in_force(version), agent.reconciler.locked_down) == (many(2), [])
+
+
+async def test_pending_host_version_that_does_not_fit_holds_back_no_pod():
+    version, agent = Identity(HOST_VERSIONS.start), Agent(FakePolicyMaps({}, capacity=10))
+    agent.reconciler.ensure(version)
+    async with running(*agent.loops):
+        rows = {SubjectKey(version, key): entry for key, entry in many(20).items()}
+        agent.table.commit(rows, (), sequence=5, shard=str(version))
+        await agent.reconciler.wait_for_host(5)
+        assert version in agent.reconciler.refused
+        api = Setting(agent.reconciler)
+        api.ipcache.peers = AsyncMock()
+        assert await api.call("addresses-wait", AwaitAddresses((), WEB, 30, 5)) == Empty()
