@@ -13,6 +13,7 @@ from services.agent.lb.balancer.node_paths import NodePaths
     ("facts", "path"),
     [
         ("overlay", "masqueraded"),
+        ("overlay firewall", "routed"),
         ("overlay excluded", "refused"),
         ("overlay unmasqueraded", "refused"),
         ("native", "routed"),
@@ -27,4 +28,5 @@ def test_path_to_another_node_follows_the_tunnel_and_masquerading(facts, path):
     kernel.objects.map().lookup().tunnel = int(IPv4Address("192.0.2.2"))
     kernel.objects.map().__enter__().lookup.return_value = 1 if "excluded" in facts else None
     config = Mock(routing=routing, masquerade="unmasqueraded" not in facts, native_fallback=NativeFallback.TUNNEL)
+    config.host_firewall = "firewall" in facts
     assert NodePaths(config, kernel).find(bytes(16)) == path
