@@ -55,10 +55,14 @@ struct dns_text {
 	__u8 byte[256];
 };
 
+/* Clear only if all of a record's addresses come from an administrator's resolver. The answers of
+ * other servers go to a second record. Releases without domainNames always set this bit. */
+#define NAME_OF_ANY_SERVER (1ULL << 24)
+
 struct dns_name {
 	__u64 used_ns; /* latest answer or use; a writer claims the record by swapping it */
-	/* Bits 0 to 7 are the record's position, 8 to 23 its set, and the others random. 0: the
-	 * record is unused, or being written. */
+	/* Bits 0 to 7 are the record's position, 8 to 23 its set, 24 is NAME_OF_ANY_SERVER, and the
+	 * others are random. 0: the record is unused, or being written. */
 	__u64 id;
 	__u32 expires;   /* second in which its last address expires */
 	__u16 addresses; /* addresses learnt so far; stops at ROTATING_ADDRESSES */

@@ -8,6 +8,9 @@
  *   toFQDNs     identity PEER_BY_NAME, with the rule's protocol and port
  *   rules.dns   the server's identity and port, with PROTOCOL_DNS_UDP or PROTOCOL_DNS_TCP
  *
+ * Only the answers of an administrator's resolver count for domainNames. Such a server has a DNS
+ * rule that matches no name, with PROTOCOL_DNS_TCP, SHAPE_PROTOCOL and port 53. It covers UDP too.
+ *
  * `precedence` and `cookie` of such an entry are the upper and lower half of an automaton's ID. The
  * ID is a hash of the patterns, so an automaton never changes, and equal rules share one.
  *

@@ -26,7 +26,8 @@ struct dns_server {
 	__u16 owner;            /* pod with an address: its endpoint generation; 0: unknown */
 	__be16 port;
 	__u8 protocol;
-	__u8 pad[3];
+	__u8 is_ipv6;
+	__u8 pad[2];
 };
 
 struct dns_use {

@@ -72,10 +72,18 @@ enum tier_bits {
 	TIER_PEER = 0x08000000,     /* makes a peer's entry outrank every entry of the wildcard */
 	TIER_UNMARKED = 0x04000000, /* a default deny that marks no audited deny rule */
 	TIER_BY_RULE = 0x02000000,  /* a default deny that a Baseline rule causes */
+	/* The outcome differs by address family, and this is the stricter one. The other is the
+	 * peer's entry with FAMILY_RULE_PROTOCOL and SHAPE_PROTOCOL. Its port is twice the number
+	 * under TIER_NAMES, plus 1 if it is for IPv6. No external peer has such entries. */
+	TIER_BY_FAMILY = 0x01000000,
 	/* Number of the list of domainNames that are accepted in spite of the entry; 0: none. The
 	 * list is an entry of the peer or the wildcard, with PROTOCOL_DNS_UDP, SHAPE_PROTOCOL and
 	 * this number as its port. */
 	TIER_NAMES = 0x00ffff00,
+};
+
+enum family_rule {
+	FAMILY_RULE_PROTOCOL = 255, /* reserved; a packet matches SHAPE_PROTOCOL only at port 0 */
 };
 
 /* The shape of an entry is its prefix length over {protocol, port}. 0: any protocol. 1 + n: one

@@ -231,6 +231,12 @@ class ExternalState(IntEnum):
     ENDED = 24
 
 
+class FamilyRule(IntEnum):
+    """``enum family_rule``."""
+
+    PROTOCOL = 255
+
+
 class FlowShareLimit(IntEnum):
     """``enum flow_share_limit``."""
 
@@ -533,6 +539,7 @@ class TierBits(IntEnum):
     PEER = 134217728
     UNMARKED = 67108864
     BY_RULE = 33554432
+    BY_FAMILY = 16777216
     NAMES = 16776960
 
 

@@ -212,6 +212,7 @@ class DnsServerOffset(IntEnum):
     OWNER = 24
     PORT = 26
     PROTOCOL = 28
+    IS_IPV6 = 29
 
 
 class DnsSetKeyOffset(IntEnum):

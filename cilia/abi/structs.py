@@ -1489,7 +1489,7 @@ class DnsReview(NamedTuple):
 DNS_REVIEW: Final = Codec("struct dns_review", 56, DnsReview.pack, DnsReview.unpack)
 
 
-DNS_SERVER_FORMAT = Struct("=16sIIHHB3x")
+DNS_SERVER_FORMAT = Struct("=16sIIHHBB2x")
 
 
 class DnsServer(NamedTuple):
@@ -1501,16 +1501,23 @@ class DnsServer(NamedTuple):
     owner: int  # __u16
     port: int  # __be16
     protocol: int  # __u8
+    is_ipv6: int  # __u8
 
     def pack(self) -> bytes:
         return DNS_SERVER_FORMAT.pack(
-            exact(self.address, 16), self.identity, self.answered, self.owner, htons(self.port), self.protocol
+            exact(self.address, 16),
+            self.identity,
+            self.answered,
+            self.owner,
+            htons(self.port),
+            self.protocol,
+            self.is_ipv6,
         )
 
     @classmethod
     def of(cls, v: tuple[Any, ...]) -> Self:
         """Build from the values of the flat format."""
-        return tuple.__new__(cls, [v[0], v[1], v[2], v[3], ntohs(v[4]), v[5]])
+        return tuple.__new__(cls, [v[0], v[1], v[2], v[3], ntohs(v[4]), v[5], v[6]])
 
     @classmethod
     def unpack(cls, data: Buffer) -> Self:
@@ -1672,7 +1679,7 @@ class DnsState(NamedTuple):
 DNS_STATE: Final = Codec("struct dns_state", 84, DnsState.pack, DnsState.unpack)
 
 
-DNS_USE_FORMAT = Struct("=QII16sIIHHB3x")
+DNS_USE_FORMAT = Struct("=QII16sIIHHBB2x")
 
 
 class DnsUse(NamedTuple):
@@ -1694,13 +1701,14 @@ class DnsUse(NamedTuple):
             self.server.owner,
             htons(self.server.port),
             self.server.protocol,
+            self.server.is_ipv6,
         )
 
     @classmethod
     def of(cls, v: tuple[Any, ...]) -> Self:
         """Build from the values of the flat format."""
         return tuple.__new__(
-            cls, [v[0], v[1], v[2], tuple.__new__(DnsServer, [v[3], v[4], v[5], v[6], ntohs(v[7]), v[8]])]
+            cls, [v[0], v[1], v[2], tuple.__new__(DnsServer, [v[3], v[4], v[5], v[6], ntohs(v[7]), v[8], v[9]])]
         )
 
     @classmethod

@@ -99,6 +99,14 @@ class SelectorUses(Message, frozen=True):
     selectors: tuple[SelectorUse, ...]
 
 
+class ClusterNetworks(Message, frozen=True):
+    """The networks of a remote cluster, or of a local pool if ``cluster`` is empty."""
+
+    cluster: str
+    pods: tuple[str, ...]
+    nodes: tuple[str, ...] = ()
+
+
 class EngineSettings(Message, frozen=True):
     """The policy component's settings that affect verdicts."""
 
@@ -107,6 +115,7 @@ class EngineSettings(Message, frozen=True):
     http_normalize_path: bool
     shared_secret_namespaces: tuple[str, ...] | None
     """None means all namespaces."""
+    networks: tuple[ClusterNetworks, ...] = ()
 
 
 class PolicySummary(Message, frozen=True):

@@ -104,6 +104,7 @@ class LayerRule(Row, frozen=True):
     authentication: str
     layer7: Layer7Rule | None
     action: str | None = None
+    ip_version: int = 0
 
 
 class LayerSpec(Row, frozen=True):

@@ -5,6 +5,7 @@ It tracks the stored policies, and the Services in etcd that those policies refe
 
 import asyncio
 from collections.abc import Awaitable, Callable, Sequence
+from dataclasses import replace
 from functools import partial
 from typing import Final
 
@@ -13,6 +14,7 @@ import msgspec
 from cilia.concurrency.time_slice import TimeSlice, collect, run_sliced
 from cilia.contracts.flows import RecordedFlow, ShadowVerdict
 from cilia.contracts.ids import NodeName
+from cilia.contracts.inspection import ClusterNetworks
 from cilia.contracts.keys import Keys
 from cilia.contracts.node_labels import NodeLabels, selectable_labels
 from cilia.contracts.service_parts import read_part, unreadable_part
@@ -22,6 +24,7 @@ from cilia.policy.engine.options import Options
 from cilia.policy.engine.service_index import ServiceIndex
 from cilia.policy.language.parse import ParsedPolicy, enforcement_among
 from cilia.policy.observed.shadow import ShadowEvaluator
+from cilia.policy.stored.networks import read_networks, unreadable_networks
 from cilia.policy.stored.recovery import load_policy
 from cilia.replica.unreadable import Unreadable
 from cilia.table.subscriber import TableSubscriber
@@ -55,6 +58,7 @@ class ShadowPolicies:
         self._read_labels = read_labels
         self._has_host_shadow = False
         self._options = Options(cluster=cluster)
+        self._remotes: dict[str, ClusterNetworks] = {}
         self._table = policies
         self._remember = remember
         self._policies: dict[str, ParsedPolicy] = {}
@@ -125,6 +129,22 @@ class ShadowPolicies:
                     self._shadows = None
                 self._services.put(key, part)
                 await time_slice.maybe_yield()
+
+    def apply_remote_changes(self, step: Reset | Changes, keys: Keys) -> None:
+        """Apply etcd's changes to the networks of remote clusters."""
+        values: dict[str, bytes | None]
+        if isinstance(step, Reset):
+            values = dict.fromkeys(self._remotes) | {each.key: each.value for each in step.below(keys.remotes)}
+        else:
+            events = (each for each in step.events if each.key.startswith(keys.remotes))
+            values = {each.key: None if each.removed else each.record.value for each in events}
+        for key, value in values.items():
+            self._remotes.pop(key, None)
+            if value is not None:
+                read = partial(read_networks, keys, key, value)
+                self._remotes[key] = self._unreadable.guard(key, read, unreadable_networks(keys, key))
+        if values:
+            self._options, self._shadows = replace(self._options, networks=(*self._remotes.values(),)), None
 
     def _prepare(self) -> Callable[[], ShadowEvaluator]:
         """Return a function that compiles a copy of the current state."""

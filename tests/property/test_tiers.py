@@ -19,16 +19,27 @@ from tests.unit.policy.forms import BothForms, published
 def draw_cluster(pick):
     description = add_tiers(pick, draw_mixture(pick))
     twin = replace(description.pods[2], name="twin", addresses=("10.2.0.99",))  # networks split this identity
-    return build_cluster(replace(description, pods=(*description.pods, twin)))
+    pods = (
+        replace(pod, addresses=(*pod.addresses, f"fd00::{number}"))
+        for number, pod in enumerate((*description.pods, twin))
+    )
+    return build_cluster(replace(description, pods=tuple(pods)))
 
 
 def parties_of(world):
     peer, description = world.engine.peer, world.description
     for pod in description.pods:
         own = peer(world.pods[description.name_of(pod)])
-        yield Party("pod", own, tuple(each[0] for each in own.prefixes), pod.labels, NAMESPACES[pod.namespace])
+        remote = tuple(each for other in description.pods if other.cluster == pod.cluster for each in other.addresses)
+        yield Party(
+            "pod",
+            own,
+            remote if pod.cluster else tuple(each[0] for each in own.prefixes),
+            pod.labels,
+            NAMESPACES[pod.namespace],
+        )
         if pod.cluster:
-            yield Party("pod", peer(world.find(f"pod of {pod.cluster}").identity))
+            yield Party("pod", peer(world.find(f"pod of {pod.cluster}").identity), remote)
     for address in OUTSIDERS:
         for names in ((), *((name,) for name in ZONE)):
             yield Party("external", peer(world.find(address).identity), (address,), names=names)
@@ -46,15 +57,22 @@ def test_entries_give_the_verdicts_of_the_first_match_model(seed):
         remote = [each.peer for each in parties if each.peer.cluster]
         unknown = {each.identity: world.find(f"pod of {each.cluster}").identity for each in remote}
         for subject in parties[:3]:
-            lookup = StateLookup(engine.map_state(subject.peer.identity), unknown.get, engine.map_state)
+            state = engine.map_state(subject.peer.identity)
+            lookups = {each: StateLookup(state, unknown.get, engine.map_state, ip_version=each) for each in (4, 6)}
+            for other in parties:
+                assert (
+                    lookups[4].is_admin_resolver(other.peer.identity)
+                    == Flow(world, subject, other, True, 17, 53).teaches_names()
+                )
             for other in parties * 4:
+                lookup = lookups[version := pick.choice((4, 6)) if other.kind == "pod" else 4]
                 protocol, egress = pick.choice((6, 6, 6, 17, 132, 47)), other.kind == "host" or pick.random() < 0.7
                 port = pick.choice((*PORTS, 82, *(each.port for each in other.peer.ports | subject.peer.ports)))
                 query = pick.choice(tuple(ZONE)) if (egress, protocol, port, other.names) == (True, 17, 53, ()) else ""
                 got = lookup.decide(other.peer.identity, egress=egress, protocol=protocol, port=port, names=other.names)
                 if query:
                     got = lookup.decide_query(other.peer.identity, protocol=protocol, port=port, name=query)
-                flow = Flow(world, subject, other, egress, protocol, port, query)
+                flow = Flow(world, subject, other, egress, protocol, port, query, version)
                 assert got.allowed == flow.passes(), (flow, got)
                 verdicts[got.allowed] += 1
     assert min(verdicts[True], verdicts[False]) > 100

@@ -21,7 +21,7 @@ PROTOCOLS = {"tcp": 6, "udp": 17, "sctp": 132}
 PORTS = (22, 53, 53, 80, 81, 443, 443, 1024, 8080)
 NETWORKS = (
     *("0.0.0.0/0", "0.0.0.0/0", "::/0", "10.0.0.0/8", "10.1.0.8/29", "10.1.0.12/32", "192.168.0.0/16"),
-    *("198.51.100.0/24", "198.51.100.128/25", "203.0.113.0/24"),
+    *("198.51.100.0/24", "198.51.100.128/25", "203.0.113.0/24", "10.3.0.10/31", "fd00::/64", "fd00::/126"),
 )
 NO, MAYBE, YES = range(3)
 
@@ -80,7 +80,10 @@ def _protocol(pick):
 
 @dataclass(frozen=True)
 class Party:
-    """``kind`` is pod, node, host or external. A pod has the addresses of its whole identity."""
+    """``kind`` is pod, node, host or external.
+
+    A local pod has the addresses of its whole identity, and a remote pod those of its cluster.
+    """
 
     kind: str
     peer: Peer
@@ -101,6 +104,28 @@ class Flow:
     protocol: int
     port: int
     query: str = ""
+    ip_version: int = 4
+
+    def teaches_names(self):
+        rules = self._rules("Admin"), self._rules("Baseline")
+        if self.world.engine.mode is Mode.NEVER or "domainNames" not in str(rules):
+            return False
+        dns = [{each: {"destinationPort": {"number": 53}}} for each in ("tcp", "udp")]
+        return self.other.kind == "host" or any(
+            self._singles_out(peer)
+            for rule in rules[0]
+            if rule["action"] == "Accept" and any(each in dns for each in rule.get("protocols", ()))
+            if not {"0.0.0.0/0", "::/0"} <= {text for peer in rule["to"] for text in peer.get("networks", ())}
+            for peer in rule["to"]
+        )
+
+    def _singles_out(self, peer):
+        ((kind, value),) = peer.items()
+        if kind == "networks":
+            narrow = [each for each in value if not each.endswith("/0")]
+            return self.other.kind != "pod" and self._selects({kind: narrow}, self.other) == YES
+        is_specific = kind == "nodes" or "'In'" in str(value["namespaceSelector"] if kind == "pods" else value)
+        return is_specific and self._selects(peer, self.other) == YES
 
     def passes(self):
         engine = self.world.engine
@@ -132,8 +157,10 @@ class Flow:
         if kind == "nodes":
             return YES * (party.kind in ("node", "host") and _has_labels(value, party.labels))
         if kind == "networks":
-            inside = [[ip_address(each) in ip_network(text) for each in party.addresses] for text in value]
-            return YES if "0.0.0.0/0" in value else max(any(each) and 1 + all(each) for each in inside)
+            addresses = [each for each in map(ip_address, party.addresses) if each.version == self.ip_version]
+            inside = [[each in ip_network(text) for each in addresses] for text in value]
+            has_all = {4: "0.0.0.0/0", 6: "::/0"}[self.ip_version] in value
+            return YES if has_all else max((any(each) and 1 + all(each) for each in inside), default=NO)
         if party.kind != "pod" or (party.peer.cluster and self.world.engine.home.peers is Clusters.LOCAL):
             return NO
         namespace, labels = (value, {}) if kind == "namespaces" else (value["namespaceSelector"], value["podSelector"])

@@ -55,6 +55,12 @@ static __always_inline bool is_ipv4(const struct address *address)
 	       !word_of(address, 0);
 }
 
+/* Return 1 for the family 6 and 0 for 4, without a branch that the verifier must follow. */
+static __always_inline __u8 is_ipv6_family(__u8 family)
+{
+	return family >> 1 & 1;
+}
+
 static __always_inline bool is_same_address(const struct address *one, const struct address *other)
 {
 	return word_of(one, 3) == word_of(other, 3) && word_of(one, 2) == word_of(other, 2) &&

@@ -31,7 +31,11 @@ static long check_candidate(__u32 index, struct dns_loop *loop)
 	struct dns_context *dns = loop->dns;
 
 	select_candidate(dns, index);
-	if (!dns->pod.is_trusted && !is_adopted(dns))
+	if (dns->pod.is_trusted)
+		return LOOP_CONTINUE;
+	if (!is_adopted(dns))
 		dns->candidates.id[bounded(index, DNS_SEARCH_NAMES)] = 0;
+	else if (dns->is_admin_resolver)
+		dns->candidates.id[bounded(index, DNS_SEARCH_NAMES)] |= ADOPTED_FROM_RESOLVER;
 	return LOOP_CONTINUE;
 }

@@ -115,9 +115,9 @@ struct name_candidates {
 	__u32 valid_at[2];
 	__u32 extend_to; /* addresses that are found expire no earlier than this */
 	__u32 count;
-	__u32 observed; /* how many of them are observed names */
-	__u32 pad;
-	__u64 id[DNS_SEARCH_NAMES];      /* may have OBSERVED_NAME; 0: rejected */
+	__u32 observed;                  /* how many of them are observed names */
+	__u32 for_domain_names;          /* only those from an administrator's resolver count */
+	__u64 id[DNS_SEARCH_NAMES];      /* with flags of name_lookup.h; 0: rejected */
 	__u32 expires[DNS_SEARCH_NAMES]; /* of the address under that name */
 };
 
@@ -135,6 +135,7 @@ struct dns_context {
 	__u32 latency_us;
 	__u16 endpoint;
 	__u16 name_addresses;
+	__u32 is_admin_resolver; /* the server of the latest find_dns_rules() */
 	struct dns_server server __attribute__((aligned(8)));
 	struct set_search search;
 	struct set_probe probe;

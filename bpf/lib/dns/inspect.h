@@ -9,6 +9,7 @@
 #include <stdbool.h>
 #include <bpf/bpf_helpers.h>
 
+#include "lib/base/address.h"
 #include "lib/base/barrier.h"
 #include "lib/base/config.h"
 #include "lib/base/copy.h"
@@ -47,6 +48,7 @@ __noinline bool begin_inspection(struct dns_context *dns, const struct packet *p
 	    .protocol = packet->protocol,
 	    .direction = POLICY_EGRESS,
 	    .is_audited = client.flags & ENDPOINT_AUDIT,
+	    .is_ipv6 = is_ipv6_family(packet->family),
 	};
 	dns->pod = (struct dns_set_key){.ifindex = client.ifindex};
 	dns->endpoint = client.endpoint;
@@ -57,7 +59,7 @@ __noinline bool begin_inspection(struct dns_context *dns, const struct packet *p
 		return false;
 	cpu_barrier();
 	dns->plain = (struct policy_result){};
-	dns->rules.count = dns->latency_us = 0;
+	dns->rules.count = dns->latency_us = dns->is_admin_resolver = 0;
 	if (!lookup_policy(query, &dns->plain, NULL) || dns->plain.is_default)
 		dns->pod.is_trusted = find_dns_rules(dns) != 0;
 	dns->rules.cookie = dns->plain.verdict == -DROP_POLICY_DENIED ? 0 : dns->plain.cookie;

@@ -64,6 +64,12 @@ static __always_inline enum record_class class_of_address(const struct dns_conte
 	return class_of_name(dns, name);
 }
 
+/* Return NAME_OF_ANY_SERVER or 0, for the answer that is being learnt. */
+static __always_inline __u64 origin_of_answer(const struct dns_context *dns)
+{
+	return (~dns->is_admin_resolver & 1) * NAME_OF_ANY_SERVER;
+}
+
 static long rank_name(__u32 way, struct dns_loop *loop)
 {
 	const struct dns_name *name = (struct dns_name *)loop->set + bounded(way, DNS_WAYS_NAME);
@@ -74,6 +80,7 @@ static long rank_name(__u32 way, struct dns_loop *loop)
 	if (!used_ns)
 		return offer_unused(dns, way);
 	if (name->id && name->length == dns->name_length && is_same_text(&name->text, &dns->name) &&
+	    (name->id & NAME_OF_ANY_SERVER) == origin_of_answer(dns) &&
 	    (dns->pod.is_trusted || is_same_server(dns, name->id)))
 		return offer_same(dns, way, used_ns);
 	if (dns->probe.pass == PASS_FIND)
@@ -96,8 +103,9 @@ static long store_name(__u32 step, struct dns_loop *loop)
 		copy_words(&name->text, &dns->name, sizeof(name->text));
 		name->length = dns->name_length;
 		name->expires = name->addresses = name->has_flows = 0;
-		dns->name_id = (mix_hash(dns->now_ns, bpf_get_prandom_u32()) | 1) << 24 |
-			       probed_set(dns, dns->search.distance) << 8 | dns->search.way;
+		dns->name_id = (mix_hash(dns->now_ns, bpf_get_prandom_u32()) | 1) << 25 |
+			       origin_of_answer(dns) | probed_set(dns, dns->search.distance) << 8 |
+			       dns->search.way;
 		if (!dns->pod.is_trusted)
 			store_server(dns);
 		memory_barrier();

@@ -17,6 +17,8 @@
 
 /* Marks the ID of a name of the observed cache, where IDs of both caches are mixed. */
 #define OBSERVED_NAME 0x80ULL
+/* Marks an observed candidate whose server is now an administrator's resolver. */
+#define ADOPTED_FROM_RESOLVER 0x40ULL
 
 /* Copy the text of `dns->name_id` to `dns->name`; returns false if the name is gone. */
 __noinline bool load_name(struct dns_context *dns)
@@ -55,7 +57,14 @@ static __always_inline void select_candidate(struct dns_context *dns, __u32 inde
 	__u64 id = dns->candidates.id[bounded(index, DNS_SEARCH_NAMES)];
 
 	dns->pod.is_trusted = !(id & OBSERVED_NAME);
-	dns->name_id = id & ~OBSERVED_NAME;
+	dns->name_id = id & ~(OBSERVED_NAME | ADOPTED_FROM_RESOLVER);
+}
+
+static __always_inline bool is_from_admin_resolver(const struct dns_context *dns, __u32 index)
+{
+	__u64 id = dns->candidates.id[bounded(index, DNS_SEARCH_NAMES)];
+
+	return (id & (NAME_OF_ANY_SERVER | ADOPTED_FROM_RESOLVER)) != NAME_OF_ANY_SERVER;
 }
 
 /* Record that a flow uses the selected candidate. */

@@ -39,11 +39,12 @@ __noinline __u32 find_dns_rules(struct dns_context *dns)
 {
 	const struct policy_query *query;
 	struct policy_key key;
+	__u32 others;
 
 	if (!dns)
 		return 0;
 	query = &dns->query;
-	dns->rules.count = 0;
+	dns->rules.count = dns->is_admin_resolver = 0;
 	if (!query->version.has_names ||
 	    (query->protocol != IPPROTO_UDP && query->protocol != IPPROTO_TCP))
 		return 0;
@@ -54,6 +55,13 @@ __noinline __u32 find_dns_rules(struct dns_context *dns)
 	add_rule(&dns->rules, &key, policy_peer_id(query));
 	if (!(query->version.named_only >> POLICY_EGRESS & 1))
 		add_rule(&dns->rules, &key, 0);
+	if (query->port == bpf_htons(DNS_PORT)) { /* last, because this rule has no cookie */
+		others = dns->rules.count;
+		key.protocol = PROTOCOL_DNS_TCP;
+		key.shape = SHAPE_PROTOCOL;
+		add_rule(&dns->rules, &key, policy_peer_id(query));
+		dns->is_admin_resolver = dns->rules.count - others;
+	}
 	return dns->rules.count;
 }
 

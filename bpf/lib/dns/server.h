@@ -38,7 +38,8 @@ __noinline int describe_server(struct dns_context *dns, const struct address *ad
 	server = &dns->server;
 	*server = (struct dns_server){.identity = dns->query.identity,
 				      .port = dns->query.port,
-				      .protocol = dns->query.protocol};
+				      .protocol = dns->query.protocol,
+				      .is_ipv6 = dns->query.is_ipv6};
 	if (is_known_pod(server->identity))
 		return 0;
 	server->address = *address;
@@ -115,6 +116,7 @@ __noinline bool identify_server(struct dns_context *dns)
 		return false;
 	dns->query.port = use->server.port;
 	dns->query.protocol = use->server.protocol;
+	dns->query.is_ipv6 = use->server.is_ipv6;
 	dns->query.identity = is_known_pod(use->server.identity)
 				  ? use->server.identity
 				  : current_identity(dns, &use->server);

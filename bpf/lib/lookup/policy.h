@@ -22,7 +22,7 @@ struct policy_query {
 	__u8 protocol;
 	__u8 direction; /* enum policy_direction */
 	__u8 is_audited;
-	__u8 pad;
+	__u8 is_ipv6;
 };
 
 /* How a lookup has ended if no rule decides. DNS, toFQDNs and HTTP rules may still allow the flow.
@@ -234,6 +234,23 @@ static __always_inline void read_auth_entry(__u32 precedence, struct policy_resu
 	}
 }
 
+/* Return the entry for the query's address family, given the peer's entry with TIER_BY_FAMILY. */
+static __always_inline const struct policy_entry *entry_of_family(const struct policy_query *query,
+								  const struct policy_entry *entry)
+{
+	__u32 peer = policy_peer_id(query);
+	struct policy_key key = {
+	    .slot = query->slot,
+	    .set = query->version.set,
+	    .direction = query->direction,
+	    .port = bpf_htons((entry->precedence & TIER_NAMES) >> 7 | query->is_ipv6),
+	    .protocol = FAMILY_RULE_PROTOCOL,
+	    .shape = SHAPE_PROTOCOL,
+	};
+
+	return find_entry(&key, peer) ?: entry;
+}
+
 /* Fill in `result` from an entry with enum tier_bits; returns its enum policy_precedence. */
 static __always_inline __u32 read_tier_entry(const struct policy_entry *entry,
 					     struct policy_result *result)
@@ -286,6 +303,9 @@ __noinline int lookup_policy(const struct policy_query *query, struct policy_res
 	result->verdict = -DROP_POLICY_DENIED;
 	result->is_default = DEFAULT_DENY;
 	if (entry) {
+		if ((entry->precedence & (TIER_MASK | TIER_BY_FAMILY)) ==
+		    (TIER_ENTRY | TIER_BY_FAMILY))
+			entry = entry_of_family(query, entry);
 		precedence = entry->precedence;
 		result->is_default = entry->deny && precedence == PRECEDENCE_AUDITED_DEFAULT;
 		result->cookie = entry->cookie;

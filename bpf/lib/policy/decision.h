@@ -19,9 +19,9 @@ enum entry_store {
 
 /* The name by which toFQDNs has allowed a flow; all zero: none. */
 struct flow_name {
-	__u64 id;      /* see struct dns_name and OBSERVED_NAME */
-	__u32 pattern; /* hash of the pattern that matched it */
-	__u32 pad;
+	__u64 id;              /* see struct dns_name and OBSERVED_NAME */
+	__u32 pattern;         /* hash of the pattern that matched it */
+	__u32 by_domain_names; /* so the name came from an administrator's resolver */
 };
 
 _Static_assert(sizeof(struct flow_name) == sizeof(struct address), "it is stored as an address");

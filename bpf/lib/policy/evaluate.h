@@ -120,6 +120,7 @@ __noinline int evaluate_direction(const struct packet *packet, struct decision *
 	slot[0] = initiator->policy_slot;
 	slot[1] = responder->policy_slot;
 	query.protocol = packet->protocol;
+	query.is_ipv6 = is_ipv6_family(packet->family);
 	query.port = is_reply ? packet->source_port : packet->destination_port;
 	decision->generation =
 	    generation_of(slot, initiator->changes + responder->changes, &query.version, &ingress);

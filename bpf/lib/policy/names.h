@@ -76,6 +76,8 @@ static long match_candidate(__u32 index, struct dns_loop *loop)
 {
 	struct dns_context *dns = loop->dns;
 
+	if (dns->candidates.for_domain_names && !is_from_admin_resolver(dns, index))
+		return LOOP_CONTINUE;
 	select_candidate(dns, index);
 	if (!load_name(dns) || !run_automata(loop, false))
 		return LOOP_CONTINUE;
@@ -87,19 +89,28 @@ static long match_candidate(__u32 index, struct dns_loop *loop)
  *
  * An existing flow stays allowed after its address has expired from the DNS cache, as long as the
  * pattern that allowed it exists, or another pattern matches its name. */
-static __always_inline __u32 allow_by_name(struct dns_context *dns, struct flow_name *name)
+static __always_inline __u32 match_candidates(struct dns_context *dns, struct flow_name *name,
+					      bool for_domain_names)
 {
 	struct dns_loop loop = {dns, NULL};
 
-	if (name->pattern && cookie_of_pattern(dns, name->pattern))
+	if (name->pattern && (!for_domain_names || name->by_domain_names) &&
+	    cookie_of_pattern(dns, name->pattern))
 		return dns->rules.cookie;
 	dns->rules.pattern = 0;
+	dns->candidates.for_domain_names = for_domain_names;
 	bpf_loop(dns->candidates.count, match_candidate, &loop, 0);
 	if (!dns->rules.pattern)
 		return 0;
 	*name = (struct flow_name){dns->name_id | (dns->pod.is_trusted ? 0 : OBSERVED_NAME),
-				   dns->rules.pattern, 0};
+				   dns->rules.pattern, for_domain_names};
 	return cookie_of_pattern(dns, name->pattern);
+}
+
+/* Apply toFQDNs rules, which take the names from every server under a DNS rule. */
+static __always_inline __u32 allow_by_name(struct dns_context *dns, struct flow_name *name)
+{
+	return match_candidates(dns, name, false);
 }
 
 /* Accept a flow to one of the domainNames of `result`. Returns true if only they let it pass. */
@@ -116,7 +127,7 @@ __noinline bool accept_domain_names(const struct policy_query *query, struct dec
 	decision->depends_on_names = true;
 	if (!find_domain_names(dns, result->domain_names))
 		return false;
-	cookie = allow_by_name(dns, &decision->name);
+	cookie = match_candidates(dns, &decision->name, true);
 	if (!cookie)
 		return false;
 	was_denied = result->verdict;

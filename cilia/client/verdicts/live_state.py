@@ -45,6 +45,7 @@ async def read_options(session: Session) -> Options:
         probes_pass=settings.probes_pass,
         http_normalize_path=settings.http_normalize_path,
         shared_secret_namespaces=None if shared is None else frozenset(shared),
+        networks=settings.networks,
     )
 
 

@@ -37,7 +37,7 @@ from cilia.contracts.tables import (
 )
 from cilia.errors import BadInput, Refused, Unavailable
 from cilia.policy.engine.mapstate import AUDITED_DEFAULT, NEEDS_AUTH
-from cilia.policy.engine.tier_entries import decode_entry, name_list_of
+from cilia.policy.engine.tier_entries import FAMILY_PROTOCOL, decode_entry, family_port_of, name_list_of
 from cilia.policy.explain.clauses import describe_clause, split_rule
 from cilia.policy.language.left_out import LEFT_OUT, read_annotation
 from cilia.policy.stored.recovery import decode_document
@@ -174,7 +174,7 @@ async def _show_entries(arguments: argparse.Namespace, session: Session) -> None
             Direction.of(rule.key.egress),
             _format_verdict(rule.key, rule.entry),
             describe_peer(rule.key.identity),
-            describe_protocol(0 if rule.key.is_domain_names else rule.key.protocol),
+            describe_protocol(0 if rule.key.port and not rule.key.port_bits else rule.key.protocol),
             {0: "any", 16: rule.key.port}.get(rule.key.port_bits, f"{rule.key.port}/{rule.key.port_bits}"),
             names.get(cookie, "-"),
             pattern,
@@ -226,6 +226,10 @@ def _format_verdict(key: PolicyKey, entry: PolicyEntry) -> str:
     if key.is_about_names:
         return "learn names" if entry.names == NO_NAMES else "allow"
     entry, bits = decode_entry(entry)
+    if bits and key.protocol == FAMILY_PROTOCOL:
+        return f"exception {key.port // 2}: {_plain_verdict(entry, bits)} for IPv{6 if key.port % 2 else 4}"
+    if bits & TierBits.BY_FAMILY:
+        return f"exception {family_port_of(bits, 4) // 2}, else {_plain_verdict(entry, bits)}"
     number = name_list_of(bits)
     return (f"allow name list {number}, else " if number else "") + _plain_verdict(entry, bits)
 

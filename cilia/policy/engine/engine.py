@@ -9,6 +9,7 @@ from contextlib import contextmanager
 from typing import assert_never
 
 from cilia.contracts.ids import Identity
+from cilia.contracts.inspection import ClusterNetworks
 from cilia.contracts.labels import NAMESPACE, NAMESPACE_LABELS, Label, Labels
 from cilia.contracts.shared_rules import Enforcement
 from cilia.contracts.tables import PolicyEntry, PolicyKey
@@ -22,6 +23,7 @@ from cilia.policy.engine.events import (
     IdentityPut,
     IdentityRemoved,
     ModeSet,
+    NetworksChanged,
     PolicyPut,
     PolicyRemoved,
     ServiceChanged,
@@ -38,6 +40,7 @@ from cilia.policy.engine.selectors import Peer
 from cilia.policy.engine.service_index import ServiceIndex
 from cilia.policy.engine.service_peers import with_peers
 from cilia.policy.engine.shards import INIT, Shards
+from cilia.policy.engine.tier_networks import with_family_peers
 from cilia.policy.engine.unreadable_groups import with_fallbacks
 
 __all__ = ["INIT", "Engine"]
@@ -69,6 +72,7 @@ class Engine:
         """Policy key -> subject selectors of its enforced specs that have a DNS rule."""
         self.layer7_policies: set[str] = set()
         """Keys of the enforced policies that have HTTP or TLS rules."""
+        self._cluster_networks: dict[str, ClusterNetworks] = {}
         self._stale_policies: set[str] = set()
         self._changed_specs: set[BoundSpec] = set()
         self._keepers = 0
@@ -119,6 +123,11 @@ class Engine:
     def options(self) -> Options:
         """Options that the engine was made with."""
         return self._options
+
+    @property
+    def cluster_networks(self) -> tuple[ClusterNetworks, ...]:
+        """The networks of all pools and remote clusters."""
+        return *self._options.networks, *self._cluster_networks.values()
 
     @property
     def named(self) -> Mapping[Prefix, LabelView]:
@@ -327,6 +336,11 @@ class Engine:
             case ServiceChanged(key, part):
                 self._stale_policies |= self.services.affected_policies(key, part)
                 self.services.put(key, part)
+            case NetworksChanged(key, networks):
+                if self._cluster_networks.pop(key, None) != networks:
+                    self._stale_policies.update(each.policy for each in self._specs.enforced if each.spec.tier)
+                if networks:
+                    self._cluster_networks[key] = networks
             case ModeSet(mode, audit, peer_clusters):
                 self._peers.set_local_scope(self._peers.home._replace(peers=peer_clusters))
                 self._mode, self._audit = mode, audit
@@ -358,7 +372,7 @@ class Engine:
         self._put_group(policy.key, policy.group)
         self.services.set_references(policy.key, frozenset() if policy.shadow else policy.services)
         policy = with_fallbacks(with_peers(policy, self.services), self._unreadable_groups)
-        self._changed_specs ^= self._specs.put(policy)
+        self._changed_specs ^= self._specs.put(with_family_peers(policy, self.cluster_networks))
         if policy.has_layer7 and not policy.shadow:
             self.layer7_policies.add(policy.key)
         else:

@@ -5,6 +5,7 @@ enforcement mode.
 from dataclasses import dataclass
 
 from cilia.contracts.ids import Identity
+from cilia.contracts.inspection import ClusterNetworks
 from cilia.contracts.labels import Labels
 from cilia.contracts.service_parts import ServicePart
 from cilia.policy.engine.options import Mode
@@ -91,8 +92,17 @@ class HostVersionPut:
     audit: bool = False
 
 
+@dataclass(frozen=True, slots=True)
+class NetworksChanged:
+    """A pool or a remote cluster was written, or was deleted (``networks`` is None)."""
+
+    key: str
+    networks: ClusterNetworks | None
+
+
 Event = (
     HostVersionPut
+    | NetworksChanged
     | PolicyPut
     | PolicyRemoved
     | IdentityPut

@@ -2,7 +2,8 @@
 
 Cilium's gateways are one endpoint with the single label ``reserved:ingress``, which a namespace's
 policies do not select. A replica therefore hides its namespace from a subject selector, unless that
-selector asks for a gateway. Peer selectors see all its labels.
+selector asks for a gateway. Peer selectors see all its labels. So does the subject of an Admin
+policy, because a namespace could otherwise send denied traffic through a gateway of its own.
 """
 
 from typing import Final

@@ -25,6 +25,9 @@ _OWN_NODE: Final = Criterion(CriterionKind.LABEL, "(own node)")
 def criteria_of(policy: Policy) -> Iterator[Criterion]:
     """Yield the prefixes and node labels that a policy's rules name."""
     yield from (Criterion(CriterionKind.CIDR, str(prefix)) for prefix in policy.prefixes)
+    if any(spec.tier for spec in policy.specs) and policy.prefixes:
+        # Only the nodes of remote clusters then have no prefix label.
+        yield from (Criterion(CriterionKind.BLOCK, each) for each in ("0.0.0.0/0", "::/0"))
     for tier, peer in (
         (spec.tier, peer) for spec in policy.all_specs for rule in spec.rules for peer in rule.peers or ()
     ):

@@ -5,6 +5,7 @@ from enum import Enum
 
 from cilia.contracts.identities import Reserved
 from cilia.contracts.ids import Identity
+from cilia.contracts.inspection import ClusterNetworks
 from cilia.policy.engine.clusters import LocalScope
 from cilia.policy.engine.rules import Clusters, Prefix
 
@@ -35,6 +36,7 @@ class Options:
         peer_clusters: The clusters that a selector initially covers if it names no cluster.
         shared_secret_namespaces: Namespaces whose secrets every policy may use; None means all.
         http_normalize_path: HTTP rules match normalised paths.
+        networks: The pools and remote clusters, for an engine that gets no events about them.
     """
 
     mode: Mode = Mode.DEFAULT
@@ -47,6 +49,7 @@ class Options:
     peer_clusters: Clusters = Clusters.LOCAL
     shared_secret_namespaces: frozenset[str] | None = None
     http_normalize_path: bool = True
+    networks: tuple[ClusterNetworks, ...] = ()
 
     @property
     def home(self) -> LocalScope:

@@ -123,6 +123,8 @@ class Selector:
     """It selects the subjects of a spec, so it sees fewer labels of a gateway's replica."""
     is_node_selector: bool = False
     """It selects the nodes that a host spec applies to (:mod:`.hosts`)."""
+    lacks_address: bool = False
+    """It matches only the identities that have no prefix."""
 
     @property
     def is_by_address(self) -> bool:
@@ -190,6 +192,17 @@ class Action(StrEnum):
     """Only the engine makes these. Later rules of the tier still deny, but an Accept passes."""
     EXCEPT = "Except"
     """Only the engine makes these. The next rule does not match this rule's peers."""
+    LEARN = "Learn"
+    """Only the engine makes these. The peers' DNS answers count for ``domainNames``."""
+
+
+@dataclass(frozen=True, slots=True)
+class FamilyPeers:
+    """The peers that are, or may be, in a rule's ``networks`` of one address family."""
+
+    ip_version: int
+    certain: tuple[Selector, ...]
+    possible: tuple[Selector, ...] = ()
 
 
 @dataclass(frozen=True, slots=True)
@@ -209,6 +222,8 @@ class Rule:
         layer7: HTTP and TLS rules, which limit what it allows. Its ports are then TCP. The engine
             fills in ``cookie``, ``peers`` and ``fqdns`` when it makes entries.
         action: Set exactly in a spec with a tier. ``deny`` is then set for Deny.
+        by_family: Further peers of ``networks``, which the engine fills in.
+        ip_version: 4 or 6 if the engine made the rule for one address family.
     """
 
     egress: bool
@@ -223,6 +238,8 @@ class Rule:
     authentication: Authentication = Authentication.DISABLED
     layer7: Layer7Rule | None = None
     action: Action | None = None
+    by_family: tuple[FamilyPeers, ...] = ()
+    ip_version: int = 0
 
     @property
     def requires_authentication(self) -> bool:
@@ -270,7 +287,7 @@ class Spec:
     """The order within the tier: the lowest first, and then the smallest policy key."""
 
     def __post_init__(self) -> None:
-        if not self.subject.is_subject:
+        if not self.subject.is_subject and self.tier is not Tier.ADMIN:  # see gateways.py
             object.__setattr__(self, "subject", replace(self.subject, is_subject=True))
 
     def isolates(self, egress: bool) -> bool:
@@ -284,7 +301,7 @@ class Spec:
 
     @property
     def has_domain_names(self) -> bool:
-        """Whether it has a tier and names. Its subjects learn from their lookups on port 53."""
+        """Whether it has a tier and names. Its subjects learn from :mod:`.tier_resolvers`."""
         return self.tier is not None and any(rule.fqdns for rule in self.rules)
 
     @property
@@ -389,6 +406,12 @@ def parse_prefix(key: str) -> Prefix:
     source.
     """
     return ip_network(key.replace("-", ":"), strict=False)
+
+
+def unmap(prefix: Prefix) -> Prefix:
+    """Turn an IPv4-mapped prefix into IPv4, because the ipcache has one key for both."""
+    mapped = prefix.network_address.ipv4_mapped if isinstance(prefix, IPv6Network) else None
+    return prefix if mapped is None else IPv4Network((mapped, prefix.prefixlen - 96))
 
 
 def cidr_label(prefix: Prefix) -> Label:

@@ -27,6 +27,7 @@ from cilia.policy.engine.rules import (
     Requirement,
     Selector,
     parse_prefix,
+    unmap,
     within,
 )
 
@@ -108,7 +109,7 @@ def make_peer(
         view[own] = label.value
         view.setdefault(of_any_source, label.value)
         if label.source == CIDR:
-            prefix = parse_prefix(label.key)
+            prefix = unmap(parse_prefix(label.key))
             prefixes = (*prefixes, prefix)
             view.update(_covering_labels(prefix, named))
         elif label.source == NODE_CIDR:
@@ -167,7 +168,7 @@ def selects(selector: Selector, peer: Peer) -> bool:
     An IP block matches an identity only if it contains all pod addresses of the block's family. A
     pod is thus never allowed because of another pod's address.
     """
-    if selector.is_remote_only and not peer.cluster:
+    if (selector.is_remote_only and not peer.cluster) or (selector.lacks_address and peer.prefixes):
         return False
     if (peer.cluster and not covers_cluster(selector, peer)) or (peer.is_unknown and not tests_only_cluster(selector)):
         return False

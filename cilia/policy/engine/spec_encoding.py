@@ -71,6 +71,8 @@ def number_of(selection: Selection) -> int:
     if not selection.number:
         block, listed = selection.selector.block, selection.selector.listed
         prefixes = block and [*map(str, (block.cidr, *block.excepts)), *["any"] * block.one_suffices]
+        if selection.selector.lacks_address:
+            prefixes = []
         addresses = listed and (sorted(listed.ipv4), sorted(map(str, listed.ipv6)), listed.one_suffices)
         selection.number = digest(msgpack.encode((_text_of(selection.selector), prefixes, addresses)))
     return selection.number
@@ -171,6 +173,7 @@ def _encode_rule(
         rule.authentication.value,
         rule.layer7 and structs.replace(rule.layer7, peers=hash_peers(rule, "")),
         rule.action,
+        rule.ip_version,
     )
     yield record
     if rule.layer7:
@@ -191,5 +194,6 @@ def _decode_rule(record: LayerRule, selections: Sequence[Selection]) -> tuple[Ru
         authentication=Authentication(record.authentication),
         layer7=record.layer7,
         action=Action(record.action) if record.action else None,
+        ip_version=record.ip_version,
     )
     return rule, peers

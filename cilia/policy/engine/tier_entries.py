@@ -9,11 +9,16 @@ from typing import Final, NamedTuple
 
 from msgspec.structs import replace
 
-from cilia.abi.enums import TierBits
-from cilia.contracts.tables import DOMAIN_NAMES_PROTOCOL, PolicyEntry
-from cilia.policy.engine.mapstate import AUDITED_DEFAULT, Entries, Match, broader_matches
+from cilia.abi.enums import FamilyRule, TierBits
+from cilia.contracts.protocols import IpProtocol
+from cilia.contracts.tables import DNS_PROTOCOLS, DOMAIN_NAMES_PROTOCOL, PolicyEntry
+from cilia.dns.resolv_conf import DNS_PORT
+from cilia.policy.engine.mapstate import AUDITED_DEFAULT, AUTH_FAILS, DENY, NEEDS_AUTH, Entries, Match, broader_matches
 
 _NAMES_SHIFT: Final = 8
+FAMILY_PROTOCOL: Final = FamilyRule.PROTOCOL.value
+RESOLVER_MARK: Final = Match(True, DNS_PROTOCOLS[IpProtocol.TCP], DNS_PORT, 0)
+"""A server with this entry teaches ``domainNames`` (bpf/maps/dns_pattern.h)."""
 
 
 class Outcome(NamedTuple):
@@ -24,12 +29,29 @@ class Outcome(NamedTuple):
     """``UNMARKED`` and ``BY_RULE``."""
     accepted_names: PolicyEntry | None = None
     """The ``domainNames`` that come before ``entry``."""
+    laxer: tuple[int, PolicyEntry, int] | None = None
+    """An IP version that has another outcome, with that outcome's entry and bits."""
 
 
 NO_MATCH: Final = Outcome(PolicyEntry(deny=True, precedence=AUDITED_DEFAULT), TierBits.UNMARKED)
 Outcomes = Mapping[Match, Outcome]
 Cells = Mapping[Match, tuple[Match, ...]]
 """Matches from broad to narrow. Each has those that contain it, from itself to the broadest."""
+
+
+def join_families(ipv4: Outcome, ipv6: Outcome) -> Outcome:
+    """Return the outcome of a peer with addresses in both families. Names never apply to it."""
+    if (ipv4.entry, ipv4.bits) == (ipv6.entry, ipv6.bits):
+        return ipv4
+    stricter, version, laxer = (
+        (ipv4, 6, ipv6) if _strictness(ipv4.entry) >= _strictness(ipv6.entry) else (ipv6, 4, ipv4)
+    )
+    return Outcome(stricter.entry, stricter.bits, laxer=(version, laxer.entry, laxer.bits))
+
+
+def _strictness(entry: PolicyEntry) -> tuple[bool, ...]:
+    is_final = entry.precedence in (DENY, AUTH_FAILS)
+    return entry.deny and not entry.audit, entry.deny, is_final == entry.deny, entry.precedence not in NEEDS_AUTH
 
 
 def nest(matches: Iterable[Match]) -> Cells:
@@ -60,10 +82,26 @@ def encode_outcomes(outcomes: Outcomes, any_peer: Outcomes | None = None) -> Ent
         if names and names not in common
     }
     rank = TierBits.ENTRY | (0 if any_peer is None else TierBits.PEER)
-    for match, (entry, bits, names) in outcomes.items():
-        precedence = rank | bits | numbers[names] << _NAMES_SHIFT | entry.precedence & 0xFF
-        entries[match] = replace(entry, precedence=int(precedence))
+    others: dict[object, int] = {}
+    for match, (entry, bits, names, laxer) in outcomes.items():
+        link = numbers[names] << _NAMES_SHIFT
+        if laxer:
+            version, other, other_bits = laxer
+            link = TierBits.BY_FAMILY | others.setdefault(laxer, len(others) + 1) << _NAMES_SHIFT
+            entries[Match(True, FAMILY_PROTOCOL, family_port_of(link, version), 0)] = _with_bits(
+                other, rank | other_bits
+            )
+        entries[match] = _with_bits(entry, rank | bits | link)
     return entries
+
+
+def _with_bits(entry: PolicyEntry, bits: int) -> PolicyEntry:
+    return replace(entry, precedence=int(bits | entry.precedence & 0xFF))
+
+
+def family_port_of(bits: int, ip_version: int) -> int:
+    """Return the port of the entry that may replace an entry with ``BY_FAMILY`` in one family."""
+    return 2 * (int(bits & TierBits.NAMES) >> _NAMES_SHIFT) + (ip_version == 6)
 
 
 def decode_entry(entry: PolicyEntry) -> tuple[PolicyEntry, int]:
@@ -75,4 +113,4 @@ def decode_entry(entry: PolicyEntry) -> tuple[PolicyEntry, int]:
 
 def name_list_of(bits: int) -> int:
     """Return the number of the list of ``domainNames`` in some tier bits; 0 for none."""
-    return int(bits & TierBits.NAMES) >> _NAMES_SHIFT
+    return 0 if bits & TierBits.BY_FAMILY else int(bits & TierBits.NAMES) >> _NAMES_SHIFT

@@ -12,7 +12,7 @@ from typing import Final
 from msgspec.structs import replace
 
 from cilia.abi.enums import TierBits
-from cilia.contracts.tables import DNS_PROTOCOLS, NO_NAMES, UNKNOWN_PODS, PolicyEntry
+from cilia.contracts.tables import NO_NAMES, UNKNOWN_PODS, PolicyEntry
 from cilia.policy.engine.bound_specs import BoundSpec
 from cilia.policy.engine.group_keys import GroupKey
 from cilia.policy.engine.mapstate import (
@@ -34,24 +34,23 @@ from cilia.policy.engine.mapstate import (
 )
 from cilia.policy.engine.names import merge_in_order
 from cilia.policy.engine.peer_classes import PeerClass
-from cilia.policy.engine.port_ranges import PORT_BITS
 from cilia.policy.engine.rules import Action, Rule, Tier
 from cilia.policy.engine.selectors import ContainerPort, Selection
 from cilia.policy.engine.tier_entries import (
+    FAMILY_PROTOCOL,
     NO_MATCH,
+    RESOLVER_MARK,
     Outcome,
     Outcomes,
     decode_entry,
     encode_outcomes,
+    join_families,
     nest,
     omit_implied,
 )
 from cilia.policy.engine.tiers import Step, TierResult, walk_tier
 
-_LEARN_ONLY: Final[Entries] = {
-    Match(True, protocol, 53, PORT_BITS): PolicyEntry(deny=False, precedence=ALLOW, names=NO_NAMES)
-    for protocol in DNS_PROTOCOLS.values()
-}
+_LEARN_ONLY: Final = PolicyEntry(deny=False, precedence=ALLOW, names=NO_NAMES)
 _StepAt = tuple[Match, Step]
 
 
@@ -79,6 +78,7 @@ class TierMerge:
             )
             for egress in (False, True)
         }
+        self._has_names = any(bound.spec.has_domain_names for bound in specs)
         self._directions: set[bool] = set()
         self._with_baseline: set[bool] = set()
         self._steps = defaultdict[Selection | None, list[_StepAt]](list)
@@ -89,8 +89,7 @@ class TierMerge:
         self._for_any = [each for each in for_any if each.cookie and each.precedence != AUDITED_DEFAULT]
         self._of_any = self._resolve(self._steps[None], {}, (), {})
         self._of_any_internal = {match: each._replace(accepted_names=None) for match, each in self._of_any.items()}
-        learning = _LEARN_ONLY if any(bound.spec.has_domain_names for bound in specs) else {}
-        self.any_peer = learning | kept | encode_outcomes(self._of_any)
+        self.any_peer = kept | encode_outcomes(self._of_any)
         self.context: Hashable = (
             *map(frozenset, (self._steps[None], self._below.items(), self._directions)),
             *(key.open_ingress, key.open_egress),
@@ -99,6 +98,10 @@ class TierMerge:
 
     def _index_spec(self, bound: BoundSpec) -> None:
         for step, (rule, selections), numbered in zip(bound.steps, bound.peers, bound.rule_entries, strict=True):
+            if step.action is Action.LEARN:
+                for server in (selections or ()) if self._has_names else ():
+                    self._steps[server].append((RESOLVER_MARK, step))
+                continue
             if step.tier is Tier.BASELINE:
                 if (isolating := self._isolating[rule.egress]) and not isolating[0]:
                     continue
@@ -131,7 +134,10 @@ class TierMerge:
         is_internal = peers.is_pod or peers.is_host or peers.remoteness  # names never apply to it
         common = (each for each in self._steps[None] if not (is_internal and each[1].names))
         any_peer, (own, kept) = self._of_any_internal if is_internal else self._of_any, self._split(merged)
-        outcomes = self._resolve(chain(common, self.steps_for(peers)), own, rule_entries, any_peer)
+        steps = [*self.steps_for(peers)]
+        kept |= {match: _LEARN_ONLY for match, step in steps if step.action is Action.LEARN}
+        deciding = (each for each in steps if each[1].action is not Action.LEARN)
+        outcomes = self._resolve(chain(common, deciding), own, rule_entries, any_peer)
         return kept | encode_outcomes(outcomes, any_peer)
 
     def restricts(self, peers: PeerClass, entries: Entries, *, egress: bool) -> bool:
@@ -143,7 +149,8 @@ class TierMerge:
             for match, entry in self.any_peer.items()
             if match.egress is egress and _may_pass_pods(match, entry)
         ]
-        return any(intersect(match, each) for match, entry in entries.items() if entry.deny for each in passing)
+        denied = (match for match, entry in entries.items() if entry.deny and match.protocol != FAMILY_PROTOCOL)
+        return any(intersect(match, each) for match in denied for each in passing)
 
     def _split(self, entries: Entries) -> tuple[Entries, Entries]:
         """Separate the entries that tiers replace from those of DNS, HTTP and other directions."""
@@ -163,7 +170,7 @@ class TierMerge:
                 ordinary[with_real_protocol(each.match)].append(each)
         cells = nest(chain(tiered, ordinary, own, self._below, any_peer))
         outcomes = {
-            match: self._decide(
+            match: self._decide_families(
                 [step for each in covering for step in tiered.get(each, ())],
                 _look_up(own, self._below, covering),
                 [entry for each in covering for entry in ordinary.get(each, ())],
@@ -172,6 +179,14 @@ class TierMerge:
             for match, covering in cells.items()
         }
         return omit_implied(outcomes, cells, any_peer)
+
+    def _decide_families(
+        self, steps: Collection[Step], outcome: Outcome, rules: Collection[RuleEntry], *, egress: bool
+    ) -> Outcome:
+        if not any(each.ip_version for each in steps):
+            return self._decide(steps, outcome, rules, egress=egress)
+        families = ([each for each in steps if each.ip_version in (0, version)] for version in (4, 6))
+        return join_families(*(self._decide(each, outcome, rules, egress=egress) for each in families))
 
     def _decide(
         self, steps: Collection[Step], outcome: Outcome, rules: Collection[RuleEntry], *, egress: bool
@@ -218,8 +233,8 @@ def _expand(step: Step, rule: Rule, ports: frozenset[ContainerPort]) -> list[_St
 
 
 def _may_pass_pods(match: Match, entry: PolicyEntry) -> bool:
-    if entry.names:  # only a DNS rule of a policy
-        return bool(match.bits and entry.cookie)
+    if entry.names:  # only a DNS rule
+        return bool(match.bits)
     return bool(not entry.deny or entry.audit or entry.layer7 or decode_entry(entry)[0].precedence in NEEDS_AUTH)
 
 

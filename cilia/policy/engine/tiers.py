@@ -6,7 +6,7 @@ The flow then gets the stricter of both outcomes. An uncertain Accept does not m
 Deny does, and an uncertain Pass is :attr:`~.rules.Action.MAY_PASS`.
 """
 
-from collections.abc import Collection, Iterable, Iterator
+from collections.abc import Iterable, Iterator
 from dataclasses import replace
 from typing import Final, NamedTuple
 
@@ -14,12 +14,8 @@ from cilia.policy.engine.rules import (
     NAMESPACED,
     RESERVED,
     Action,
-    AddressList,
-    Block,
-    Clusters,
     NamedPort,
     Operator,
-    Prefix,
     Requirement,
     Rule,
     Selector,
@@ -27,30 +23,10 @@ from cilia.policy.engine.rules import (
     Tier,
 )
 from cilia.policy.engine.selectors import Peer, selects, tests_only_cluster
+from cilia.policy.engine.tier_resolvers import resolver_rules
 from cilia.policy.engine.unknown_pods import presume_denial
 
-_NO_POD: Final = replace(NAMESPACED, operator=Operator.ABSENT)
 _OPPOSITES: Final = {Operator.NOT_IN: Operator.IN, Operator.ABSENT: Operator.EXISTS}
-_EVERY_POD: Final = (
-    Selector((NAMESPACED,), clusters=Clusters.ALL),
-    *(Selector((Requirement(RESERVED, name, Operator.EXISTS),)) for name in ("init", "health", "unmanaged")),
-)
-
-
-def select_networks(prefixes: Collection[Prefix]) -> tuple[Selector, ...] | None:
-    """Return the peers of ``networks``, which include pods and nodes; None for every peer."""
-    if len({each.version for each in prefixes if not each.prefixlen}) > 1:
-        return None
-    found: list[Selector] = []
-    for prefix in prefixes:
-        if prefix.prefixlen or prefix.version == 6:
-            found.append(Selector(block=Block(prefix)))
-        else:  # every pod has an IPv4 address, so no node needs to know which
-            found += Selector((_NO_POD,), Block(prefix)), *_EVERY_POD
-    if len(single := [each for each in prefixes if each.num_addresses == 1]) > 1:  # the pods of one identity
-        ipv4, ipv6 = (frozenset(int(each[0]) for each in single if each.version == version) for version in (4, 6))
-        found.append(Selector(listed=AddressList(ipv4, ipv6, one_suffices=False)))
-    return tuple(dict.fromkeys(found))
 
 
 def select_all_nodes(labels: Selector) -> tuple[Selector, ...]:
@@ -68,23 +44,35 @@ def ordered_rules(spec: Spec) -> Iterator[Rule]:
     unknown pods.
     """
     for rule in spec.rules:
-        if rule.action is Action.ACCEPT:
-            if rule.peers != ():
-                yield replace(rule, fqdns=())
-            if rule.fqdns:
-                yield replace(rule, peers=())
-            continue
-        inverted = {each: _invert(rule, each) for each in rule.peers or () if rule.deny and not rule.is_named}
-        yield from (each for pair in inverted.values() for each in pair)
-        peers = rule.peers and tuple(_with_any_address(each) for each in rule.peers if not inverted.get(each))
-        uncertain = replace(rule, peers=peers, deny=True)
-        if rule.action is Action.PASS:
-            yield rule
-            uncertain = replace(uncertain, action=Action.MAY_PASS)
-        if rule.deny or rule.is_named or uncertain.peers != rule.peers:
-            yield uncertain
-        if presumed := presume_denial(uncertain):
-            yield presumed
+        yield from _forms_of(replace(rule, by_family=()))
+        for each in rule.by_family:
+            part = replace(rule, peers=each.certain, fqdns=(), by_family=(), ip_version=each.ip_version)
+            yield from _forms_of(part)
+            if each.possible and rule.action is not Action.ACCEPT:
+                yield replace(
+                    part, peers=each.possible, deny=True, action=Action.DENY if rule.deny else Action.MAY_PASS
+                )
+    yield from resolver_rules(spec)
+
+
+def _forms_of(rule: Rule) -> Iterator[Rule]:
+    if rule.action is Action.ACCEPT:
+        if rule.peers != ():
+            yield replace(rule, fqdns=())
+        if rule.fqdns:
+            yield replace(rule, peers=())
+        return
+    inverted = {each: _invert(rule, each) for each in rule.peers or () if rule.deny and not rule.is_named}
+    yield from (each for pair in inverted.values() for each in pair)
+    peers = rule.peers and tuple(_with_any_address(each) for each in rule.peers if not inverted.get(each))
+    uncertain = replace(rule, peers=peers, deny=True)
+    if rule.action is Action.PASS:
+        yield rule
+        uncertain = replace(uncertain, action=Action.MAY_PASS)
+    if rule.deny or rule.is_named or uncertain.peers != rule.peers:
+        yield uncertain
+    if presumed := presume_denial(uncertain):
+        yield presumed
 
 
 def _invert(rule: Rule, selector: Selector) -> tuple[Rule, ...]:
@@ -121,13 +109,16 @@ class Step(NamedTuple):
     names: tuple[str, ...]
     """The rule matches only the external addresses that the subject has learnt for these names."""
     path: str
+    ip_version: int
+    """The only address family in which the rule matches; 0 for both."""
 
 
 def steps_of(policy: str, spec: Spec, rules: Iterable[Rule]) -> Iterator[tuple[Step, Rule]]:
     """Yield the :func:`ordered_rules` of a spec, each with its step."""
     for position, rule in enumerate(rules):
         if spec.tier and rule.action:
-            yield Step(spec.tier, spec.priority, policy, position, rule.action, spec.audit, rule.fqdns, rule.path), rule
+            place = spec.tier, spec.priority, policy, position
+            yield Step(*place, rule.action, spec.audit, rule.fqdns, rule.path, rule.ip_version), rule
 
 
 class TierResult(NamedTuple):
@@ -144,7 +135,7 @@ class TierResult(NamedTuple):
 def walk_tier(tier: Tier, matching: Iterable[Step]) -> TierResult:
     """Find a tier's first match among the rules for a peer and port, which come in any order."""
     by_name, audited, may_pass, last = list[Step](), None, None, None
-    steps = sorted(each for each in matching if each.tier is tier)
+    steps = sorted(each for each in matching if each.tier is tier and each.action is not Action.LEARN)
     excepted = {(each.policy, each.position + 1) for each in steps if each.action is Action.EXCEPT}
     for step in steps:
         if step.action is Action.EXCEPT or (step.policy, step.position) in excepted:
@@ -162,7 +153,7 @@ def walk_tier(tier: Tier, matching: Iterable[Step]) -> TierResult:
 
 
 def matches_flow(rule: Rule, subject: Peer, peer: Peer, *, protocol: int, port: int) -> bool:
-    """Return True if one of :func:`ordered_rules` matches, apart from its direction and names."""
+    """Return True if an ordered rule matches, apart from direction, family and names."""
     selecting = (selects(each, peer) for each in rule.peers or () if peer.is_unknown or not each.is_remote_only)
     if not (rule.peers is None or rule.fqdns or any(selecting)):
         return False

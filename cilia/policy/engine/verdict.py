@@ -33,7 +33,7 @@ from cilia.policy.engine.mapstate import (
     broader_matches,
 )
 from cilia.policy.engine.port_ranges import PORT_BITS
-from cilia.policy.engine.tier_entries import decode_entry, name_list_of
+from cilia.policy.engine.tier_entries import FAMILY_PROTOCOL, RESOLVER_MARK, decode_entry, family_port_of, name_list_of
 
 
 @dataclass(frozen=True, slots=True)
@@ -111,6 +111,7 @@ class StateLookup:
             pods, and any other identity to None.
         rows_of_set: Returns the rows of a shared set. It matters only for identities that the
             policy was not resolved with.
+        ip_version: The packets' address family. With 0, they get the stricter verdict of both.
     """
 
     def __init__(
@@ -118,7 +119,10 @@ class StateLookup:
         state: Mapping[PolicyKey, PolicyEntry],
         unknown_pod_of: Callable[[Identity], Identity | None] = lambda _: None,
         rows_of_set: Callable[[Identity], Mapping[PolicyKey, PolicyEntry]] | None = None,
+        *,
+        ip_version: int = 4,
     ) -> None:
+        self._ip_version = ip_version
         references = filter(state.__contains__, REFERENCE_KEYS)
         self._shared = {key.egress: rows_of_set(Identity(state[key].cookie)) for key in references if rows_of_set}
         self._unknown_pod_of = unknown_pod_of
@@ -141,7 +145,7 @@ class StateLookup:
             peer: Identity of the other party.
             port: Destination port, or ICMP type.
             names: Normalized names for which the subject has learnt the peer's address. They count
-                only for an external peer.
+                only for an external peer, and are taken to come from an administrator's resolver.
         """
         verdict = self._look_up(peer, egress, protocol, port)
         is_inspected = egress and any(
@@ -218,10 +222,16 @@ class StateLookup:
         """Return True if the subject learns addresses from the answers to its allowed queries."""
         return bool(self._dns_rules(server, protocol, port))
 
+    def is_admin_resolver(self, server: Identity) -> bool:
+        """Return True if a server's answers on port 53 count for ``domainNames``."""
+        return (self._set_of(server, True), *RESOLVER_MARK[1:]) in self._names
+
     def _dns_rules(self, server: Identity, protocol: int, port: int) -> list[MatchedEntry]:
         if not self._names or protocol not in DNS_PROTOCOLS:
             return []
-        keys = ((each, DNS_PROTOCOLS[protocol], port, PORT_BITS) for each in (self._set_of(server, True), ANY_PEER))
+        own = self._set_of(server, True)
+        keys = [(each, DNS_PROTOCOLS[protocol], port, PORT_BITS) for each in (own, ANY_PEER)]
+        keys.append((own, RESOLVER_MARK.protocol, port, 0))
         return [self._names[key] for key in keys if key in self._names]
 
     def _allow_by_name(self, peer: Identity, protocol: int, port: int, names: Collection[str]) -> Verdict | None:
@@ -243,6 +253,9 @@ class StateLookup:
         if own is None:
             return DEFAULT_DENY
         entry, bits = decode_entry(own[1])
+        if bits & TierBits.BY_FAMILY and self._ip_version:
+            other_key = FAMILY_PROTOCOL, family_port_of(bits, self._ip_version), 0
+            entry, bits = decode_entry(self._entries[egress, own[0].identity].get(other_key, own)[1])
         if entry.precedence in NEEDS_AUTH and (is_any_pod(peer) or is_own_node(peer)):
             return Verdict(True, own[0], entry, is_authenticated=True, tier_bits=bits)
         return Verdict(not entry.deny or entry.audit, own[0], entry, tier_bits=bits)

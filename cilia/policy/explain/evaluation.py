@@ -7,12 +7,9 @@ workloads take seconds.
 
 from collections.abc import Container, Iterable, Iterator, Mapping, Sequence
 from dataclasses import replace
-from typing import NamedTuple
 
 from cilia.contracts.direction import Direction
 from cilia.contracts.explanations import RulePath, VerdictReason
-from cilia.contracts.tables import DNS_PROTOCOLS
-from cilia.dns.resolv_conf import DNS_PORT
 from cilia.policy.engine.authentication import can_authenticate
 from cilia.policy.engine.engine import INIT, Engine
 from cilia.policy.engine.mapstate import Match, broader_matches, expand_rule, lookup_in
@@ -20,12 +17,11 @@ from cilia.policy.engine.networks import network_spec_of
 from cilia.policy.engine.options import Mode
 from cilia.policy.engine.peer_classes import HOST
 from cilia.policy.engine.port_ranges import PORT_BITS
-from cilia.policy.engine.rules import Action, Policy, PortRange, Rule, Selector, Spec, Tier
+from cilia.policy.engine.rules import Action, Policy, Rule, Selector, Spec, Tier
 from cilia.policy.engine.selectors import Peer, selects
 from cilia.policy.engine.tiers import Step
-from cilia.policy.engine.unknown_pods import presume_denial
 from cilia.policy.explain.clauses import Clause, clauses_of
-from cilia.policy.explain.flow_ends import NOT_ALLOCATED, FlowEnd
+from cilia.policy.explain.flow_ends import FlowEnd
 from cilia.policy.explain.names import matches_any
 from cilia.policy.explain.packet import Packet
 from cilia.policy.explain.prohibited import is_prohibited
@@ -37,35 +33,15 @@ from cilia.policy.explain.side_verdict import (
     with_baseline,
     with_path,
 )
+from cilia.policy.explain.subject_rules import SubjectRules, allows_all_queries, subject_rules
 from cilia.policy.explain.tiers import (
     NO_TIERS,
-    TieredRules,
     TierOutcomes,
     matching_steps,
     override_rules,
     tiered_rules,
     walk_tiers,
 )
-
-
-class SubjectRules(NamedTuple):
-    """Rules and defaults that concern one subject."""
-
-    rules: tuple[tuple[RulePath, Rule], ...]
-    isolated_by: tuple[tuple[str, ...], tuple[str, ...]]
-    """Keys of the policies that isolate it for ingress, and for egress."""
-    admits_host: bool
-    enforced: "SubjectRules | None" = None
-    """The rules and defaults without audited denials; None if no audited policy applies."""
-    presumed: tuple[tuple[RulePath, Rule], ...] = ()
-    """The deny rules as they apply to remote pods whose labels are unknown."""
-    tiered: TieredRules = ()
-    """The rules of ClusterNetworkPolicies, which are not among ``rules``."""
-
-    @property
-    def has_domain_names(self) -> bool:
-        """Whether the subject learns addresses from all its allowed lookups on port 53."""
-        return any(step.names for step, _ in self.tiered)
 
 
 class Evaluator:
@@ -91,7 +67,7 @@ class Evaluator:
         self._mode = engine.mode
         self._policies = engine.policies if policies is None else policies
         self._applying: dict[Peer, SubjectRules] = {}
-        self._steps: dict[tuple[Peer, Peer, Packet, bool], list[Step]] = {}
+        self._steps: dict[tuple[Peer, Peer, Packet, bool, int], list[Step]] = {}
         self._selects: dict[tuple[int, Peer], bool] = {}
         self._covering: dict[tuple[bool, Packet], frozenset[Match]] = {}
         self._matches: dict[tuple[int, Peer], frozenset[Match]] = {}  # by id(); the rules outlive this cache
@@ -157,9 +133,8 @@ class Evaluator:
     def _walk_tiers(self, subject: FlowEnd, peer: FlowEnd, packet: Packet, *, egress: bool) -> TierOutcomes:
         if not (rules := self.rules_for(subject).tiered):
             return NO_TIERS
-        if (key := (subject.peer, peer.peer, packet.connection, egress)) not in self._steps:
-            self._steps[key] = matching_steps(rules, subject.peer, peer.peer, packet, egress=egress)
-        if not (matching := self._steps[key]) and all(rule.egress != egress for _, rule in rules):
+        matching = self._matching_steps(subject, peer, packet, egress=egress)
+        if not matching and all(rule.egress != egress for _, rule in rules):
             return NO_TIERS
         if (
             packet.query
@@ -167,7 +142,15 @@ class Evaluator:
             and self.evaluate_side(subject, replace(peer, names=()), packet, egress=egress).allowed
         ):
             peer = replace(peer, names=())  # the inspection of a query ignores the names of its server
-        return walk_tiers(matching, lambda patterns: self._has_name(patterns, subject, peer, packet.connection))
+        return walk_tiers(
+            matching, lambda patterns: self._has_name(patterns, subject, peer, packet.connection, is_tiered=True)
+        )
+
+    def _matching_steps(self, subject: FlowEnd, peer: FlowEnd, packet: Packet, *, egress: bool) -> list[Step]:
+        if (key := (subject.peer, peer.peer, packet.connection, egress, peer.ip_version)) not in self._steps:
+            rules, version = self.rules_for(subject).tiered, peer.ip_version
+            self._steps[key] = matching_steps(rules, subject.peer, peer.peer, packet, egress=egress, ip_version=version)
+        return self._steps[key]
 
     def _evaluate_audited(
         self, tiers: TierOutcomes, subject: FlowEnd, peer: FlowEnd, packet: Packet, *, egress: bool
@@ -291,14 +274,15 @@ class Evaluator:
         has_ingress = any(not rule.egress for _, spec in specs for rule in spec.rules)
         return self.engine.options.admit_host and (subject.peer.identity != INIT or has_ingress)
 
-    def can_resolve(self, subject: FlowEnd, name: str) -> bool:
+    def can_resolve(self, subject: FlowEnd, name: str, *, is_tiered: bool = False) -> bool:
         """Return True if the subject may look a name up under a DNS rule, as ``toFQDNs`` requires.
 
         If its DNS servers are unknown, it is assumed to use the servers of its DNS rules.
+        With ``is_tiered``, a known server must be an administrator's resolver.
         """
         if subject.resolvers:
             return any(
-                self.learns_from(subject, server, packet)
+                (self.is_admin_resolver if is_tiered else self.learns_from)(subject, server, packet)
                 and self.evaluate_side(
                     subject, replace(server, names=()), replace(packet, query=name), egress=True
                 ).allowed
@@ -314,15 +298,20 @@ class Evaluator:
             if rule.egress and (step.tier, step.action) == (Tier.ADMIN, Action.ACCEPT)
         )
         return any(
-            matches_any(rule.dns, name) or any(self._allows_all_queries(other, rule, subject) for other in rules)
+            matches_any(rule.dns, name) or any(allows_all_queries(self.engine, other, rule, subject) for other in rules)
             for rule in rules
             if rule.dns
         )
 
     def learns_from(self, subject: FlowEnd, server: FlowEnd, packet: Packet) -> bool:
         """Return True if the subject learns addresses from its allowed queries to a server."""
-        is_dns = packet.port == DNS_PORT and packet.protocol in DNS_PROTOCOLS
-        return (is_dns and self.rules_for(subject).has_domain_names) or self.has_dns_rule(subject, server, packet)
+        return self.is_admin_resolver(subject, server, packet) or self.has_dns_rule(subject, server, packet)
+
+    def is_admin_resolver(self, subject: FlowEnd, server: FlowEnd, packet: Packet) -> bool:
+        """Return True if a server's answers count for the subject's ``domainNames``."""
+        return self.rules_for(subject).has_domain_names and any(
+            each.action is Action.LEARN for each in self._matching_steps(subject, server, packet, egress=True)
+        )
 
     def has_dns_rule(self, subject: FlowEnd, server: FlowEnd, packet: Packet) -> bool:
         """Return True if a DNS rule of the subject covers a server and port, for any names."""
@@ -338,27 +327,6 @@ class Evaluator:
         applying, tiers = applying._replace(rules=others), self._walk_tiers(subject, server, packet, egress=True)
         return not self._evaluate_rules(applying, subject, server, packet, egress=True, tiers=tiers).allowed
 
-    def _allows_all_queries(self, rule: Rule, dns_rule: Rule, subject: FlowEnd) -> bool:
-        """Return True if an ordinary rule allows a server of a DNS rule, and so every query."""
-        if rule.dns or rule.layer7 or rule.peers == ():
-            return False
-        if rule.ports is not None and not any(
-            one.protocol == other.protocol
-            and (
-                one.first <= other.first <= one.last
-                if isinstance(one, PortRange) and isinstance(other, PortRange)
-                else True
-            )
-            for one in rule.ports
-            for other in dns_rule.ports or ()
-        ):
-            return False
-        # An engine for recorded flows has no identities with which to compare selectors.
-        if rule.peers is None or dns_rule.peers is None or subject.peer.identity == NOT_ALLOCATED:
-            return True
-        servers = {identity for selector in dns_rule.peers for identity in self.engine.select(selector)}
-        return any(each in dns_rule.peers or not servers.isdisjoint(self.engine.select(each)) for each in rule.peers)
-
     def _rule_matches(self, rule: Rule, subject: FlowEnd, peer: FlowEnd, packet: Packet) -> bool:
         if rule.fqdns:
             return self.has_port(rule, peer, packet) and self._has_name(rule.fqdns, subject, peer, packet)
@@ -368,10 +336,14 @@ class Evaluator:
             return False
         return self.has_port(rule, peer if rule.egress else subject, packet)
 
-    def _has_name(self, patterns: Sequence[str], subject: FlowEnd, peer: FlowEnd, packet: Packet) -> bool:
+    def _has_name(
+        self, patterns: Sequence[str], subject: FlowEnd, peer: FlowEnd, packet: Packet, *, is_tiered: bool = False
+    ) -> bool:
         if not peer.is_external or (packet.query and self.has_dns_rule(subject, peer, packet)):
             return False  # a DNS rule filters its queries even if toFQDNs allows the server
-        return any(matches_any(patterns, name) and self.can_resolve(subject, name) for name in peer.names)
+        return any(
+            matches_any(patterns, name) and self.can_resolve(subject, name, is_tiered=is_tiered) for name in peer.names
+        )
 
     def has_port(self, rule: Rule, server: FlowEnd, packet: Packet) -> bool:
         """Return True if the ports of a rule include that of a packet to a server."""
@@ -395,15 +367,3 @@ class Evaluator:
         if known is None:
             known = self._selects[id(selector), peer] = selects(selector, peer)
         return known
-
-
-def subject_rules(specs: Sequence[tuple[str, Spec]], admits_host: bool) -> SubjectRules:
-    """Return the rules and defaults of the specs that select a subject."""
-    rules = tuple((RulePath(key, rule.path), rule) for key, spec in specs for rule in spec.rules)
-    presumed = tuple((path, denial) for path, rule in rules if (denial := presume_denial(rule)))
-    isolated_by = _isolating_policies(specs, egress=False), _isolating_policies(specs, egress=True)
-    return SubjectRules(rules, isolated_by, admits_host, presumed=presumed)
-
-
-def _isolating_policies(specs: Iterable[tuple[str, Spec]], *, egress: bool) -> tuple[str, ...]:
-    return tuple(dict.fromkeys(key for key, spec in specs if spec.isolates(egress)))

@@ -107,6 +107,7 @@ def explain_side(evaluator: Evaluator, subject: FlowEnd, peer: FlowEnd, packet: 
         more.append(f"{peer.name} is on none of the Docker networks of {subject.name}")
     elif peer.peer.cluster and peer.peer.is_unknown and not evaluated.allowed and evaluated.rules:
         more.append("the remote pod's labels are unknown, so every deny rule that could select it applies")
+    more += _family_notes(evaluator, subject, peer, packet) if egress and evaluated.tiers else ()
     authenticating = (*evaluated.rules, *(path for path, _ in evaluated.proxied)) if evaluated.rules else ()
     if any(each.path in evaluated.rules and each.tier == Tier.ADMIN for each in evaluated.tiers):
         authenticating = ()
@@ -138,6 +139,19 @@ def explain_side(evaluator: Evaluator, subject: FlowEnd, peer: FlowEnd, packet: 
         ),
         suggestion=allow_policy(subject, peer, packet, egress=egress, home=evaluator.engine.home, layer7=layer7),
     )
+
+
+def _family_notes(evaluator: Evaluator, subject: FlowEnd, peer: FlowEnd, packet: Packet) -> tuple[str, ...]:
+    """Say so if ``networks`` gives a dual-stack pod another verdict in the other address family."""
+    ipv4, ipv6 = (
+        "allowed"
+        if evaluator.evaluate_side(subject, replace(peer, ip_version=each), packet, egress=True).allowed
+        else "denied"
+        for each in (4, 6)
+    )
+    if ipv4 == ipv6 or not any(each.version == 6 for each in subject.peer.prefixes):
+        return ()
+    return (f"IPv4 is {ipv4} and IPv6 is {ipv6}, because a prefix in networks matches only its own family",)
 
 
 def _needed_secrets(evaluated: SideVerdict) -> tuple[str, ...]:

@@ -81,6 +81,7 @@ class FlowEnd:
         owner: The pod or node, if the party is in the cluster.
         names: DNS names by which the source has looked up this destination.
         resolvers: The DNS servers of a source, with their ports; empty if they are unknown.
+        ip_version: The flow's address family, which ``networks`` needs for a pod.
     """
 
     name: str
@@ -90,6 +91,7 @@ class FlowEnd:
     owner: IpOwner | None = None
     names: tuple[str, ...] = ()
     resolvers: tuple[tuple["FlowEnd", Packet], ...] = ()
+    ip_version: int = 4
 
     @property
     def is_external(self) -> bool:
@@ -123,7 +125,8 @@ def resolve_ends(
     other = end_of_name(engine, name) if name else resolve_end(engine, destination, directory)
     if one.owner is not None and one.owner.gateway is not None and other.is_subject:
         one = _end_of_owner(engine, one.owner._replace(identity=one.owner.gateway))
-    return _as_seen_by(engine, one, other), _as_seen_by(engine, other, one)
+    version = 6 if ":" in source.name + destination.name else 4
+    return _as_seen_by(engine, one, other), replace(_as_seen_by(engine, other, one), ip_version=version)
 
 
 def _as_seen_by(engine: Engine, peer: FlowEnd, other: FlowEnd) -> FlowEnd:

@@ -16,10 +16,11 @@ from cilia.policy.engine.reserved import labels_of_prefix, world_identity
 from cilia.policy.engine.rules import EVERYTHING, Policy, Prefix, Spec
 from cilia.policy.engine.selectors import Peer, make_peer
 from cilia.policy.engine.service_peers import with_peers
-from cilia.policy.explain.evaluation import Evaluator, SubjectRules, subject_rules
+from cilia.policy.explain.evaluation import Evaluator
 from cilia.policy.explain.flow_ends import FlowEnd
 from cilia.policy.explain.packet import Packet
 from cilia.policy.explain.side_verdict import SideVerdict
+from cilia.policy.explain.subject_rules import SubjectRules, subject_rules
 from cilia.policy.explain.tiers import NO_TIERS
 
 

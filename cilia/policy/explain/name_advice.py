@@ -41,7 +41,7 @@ def advise_on_names(
     rules = [rule for _, rule in judge.rules_for(subject).rules if rule.egress] if subject.is_subject else []
     notes = [*side.notes, *_assumptions(judge, side, subject, peer, packet)] if rules else []
     if side.tiers:
-        notes = [*(notes or side.notes), *_tier_assumptions(judge, side, subject, peer)]
+        notes = [*(notes or side.notes), *_tier_assumptions(judge, side, subject, peer, packet)]
         has_names = judge.rules_for(subject).has_domain_names or any(rule.fqdns for rule in rules)
         is_unnamed = peer.is_external and peer.address is not None and not peer.names
         if has_names and is_unnamed and not packet.query and (side.audited or not side.allowed):
@@ -93,10 +93,18 @@ def _assumptions(evaluator: Evaluator, side: Side, subject: FlowEnd, peer: FlowE
         yield "no DNS rule covers this server and port, so toFQDNs does not allow the addresses in the answer"
 
 
-def _tier_assumptions(evaluator: Evaluator, side: Side, subject: FlowEnd, peer: FlowEnd) -> Iterator[str]:
+def _tier_assumptions(
+    evaluator: Evaluator, side: Side, subject: FlowEnd, peer: FlowEnd, packet: Packet
+) -> Iterator[str]:
+    has_names = evaluator.rules_for(subject).has_domain_names
+    if has_names and packet.query and side.allowed and not evaluator.is_admin_resolver(subject, peer, packet):
+        yield f"the answers of {peer.name} do not count for domainNames, because no Admin rule names it as a resolver"
     tiered = evaluator.rules_for(subject).tiered if peer.names and peer.is_external else ()
     if any(step.names and path_of(step) in side.rules for step, _ in tiered):
-        yield f"domainNames matches only after a lookup, so {subject.name} must also reach a DNS server on port 53"
+        yield (
+            f"domainNames matches only after {subject.name} has looked the name up at the cluster's DNS, "
+            "at its node, or at a resolver that an Admin rule names"
+        )
     if peer.address is None and any(each.prefixlen for _, rule in tiered for each in rule.prefixes):
         yield f"a rule with networks may match the address of {peer.name}; explain the flow to it with --fqdn {peer.name}"
 

@@ -6,19 +6,19 @@ blocks the engine. It is therefore bounded, and can miss an override.
 
 from collections.abc import Iterable, Iterator
 from dataclasses import replace
-from functools import partial
+from functools import cache, partial
 from itertools import chain, islice, product
 from typing import Final
 
 from cilia.contracts.labels import NAMESPACE, NAMESPACE_LABELS, Label, workload
 from cilia.contracts.names import display_key
 from cilia.contracts.protocols import IpProtocol
+from cilia.policy.engine.clusters import tests_cluster
 from cilia.policy.engine.engine import Engine
 from cilia.policy.engine.reserved import labels_of_prefix
 from cilia.policy.engine.rules import (
     NAMESPACED,
     Action,
-    Clusters,
     Operator,
     Policy,
     PortRange,
@@ -28,6 +28,8 @@ from cilia.policy.engine.rules import (
     Tier,
 )
 from cilia.policy.engine.selectors import Peer, make_peer, selects
+from cilia.policy.engine.tier_networks import REMOTE_NODES, with_family_peers
+from cilia.policy.engine.tier_resolvers import accepts_dns, named_resolvers
 from cilia.policy.engine.tiers import Step, matches_flow
 from cilia.policy.explain.flow_ends import NOT_ALLOCATED, end_of_name
 from cilia.policy.explain.names import matches_any
@@ -39,7 +41,6 @@ _MAX_PEERS: Final = 8
 _MAX_CHECKS: Final = 10_000
 """Maximum number of comparisons between a flow and a rule, for one policy."""
 _MAX_WARNINGS: Final = 5
-_REMOTE_PODS: Final = Selector((NAMESPACED,), clusters=Clusters.ALL, is_remote_only=True)
 _Example = tuple[Peer, str]
 """A peer, and the DNS name by which it was looked up, if any."""
 
@@ -48,20 +49,42 @@ class TierWarnings:
     """Compares policies with a cluster's ClusterNetworkPolicies."""
 
     def __init__(self, tiered: Iterable[Policy]) -> None:
-        self._specs = [(each.key, spec) for each in tiered if not each.shadow for spec in each.specs if spec.tier]
-        self._admin = [(spec, tiered_rules([(key, spec)])) for key, spec in self._specs if spec.tier is Tier.ADMIN]
+        self._policies = [each for each in tiered if not each.shadow]
+        self._specs = [(each.key, spec) for each in self._policies for spec in each.specs if spec.tier]
+        self._admin_rules = cache(self._find_admin_rules)
+
+    def _find_admin_rules(self, engine: Engine) -> list[tuple[Spec, TieredRules]]:
+        policies = (with_family_peers(each, engine.cluster_networks) for each in self._policies)
+        return [
+            (spec, tiered_rules([(each.key, spec)]))
+            for each in policies
+            for spec in each.specs
+            if spec.tier is Tier.ADMIN
+        ]
 
     def check(self, engine: Engine, policy: Policy) -> tuple[str, ...]:
         """Return the first warnings about a policy of any kind."""
         search, found = _OverrideSearch(engine), list[str]()
-        for spec in policy.specs:
+        known = self._admin_rules(engine)
+        for spec in with_family_peers(policy, engine.cluster_networks).specs:
             if spec.tier:
-                found += chain(self._ties(engine, policy.key, spec), _inexact_networks(engine, spec))
+                found += chain(
+                    self._ties(engine, policy.key, spec), _inexact_networks(engine, spec), self._unnamed_resolvers(spec)
+                )
                 continue
-            for subject in search.pods(spec.subject) if self._admin else ():
-                admin = tuple(each for its, rules in self._admin if selects(its.subject, subject) for each in rules)
+            for subject in search.pods(spec.subject) if known else ():
+                admin = tuple(each for its, rules in known if selects(its.subject, subject) for each in rules)
                 found += search.overrides(spec, subject, admin)
         return tuple(dict.fromkeys(found))[:_MAX_WARNINGS]
+
+    def _unnamed_resolvers(self, spec: Spec) -> Iterator[str]:
+        has_names = spec.has_domain_names or any(each.has_domain_names for _, each in self._specs)
+        for rule in filter(accepts_dns, spec.rules if has_names else ()):
+            if not (spec.tier is Tier.ADMIN and named_resolvers(rule)):
+                yield (
+                    f"{rule.path}: of these DNS servers, only the cluster's DNS and a pod's node count for domainNames; "
+                    "to add a resolver, accept port 53 of its address or namespace in an Admin rule"
+                )
 
     def _ties(self, engine: Engine, key: str, spec: Spec) -> Iterator[str]:
         effects = {(rule.egress, rule.action) for rule in spec.rules}
@@ -80,17 +103,19 @@ class TierWarnings:
 
 def _inexact_networks(engine: Engine, spec: Spec) -> Iterator[str]:
     for rule in spec.rules:
-        blocks = [each.block for each in rule.peers or () if each.block]
-        if rule.deny and any(each.cidr.prefixlen for each in blocks) and _sample(engine, _REMOTE_PODS):
-            yield f"{rule.path}: networks other than 0.0.0.0/0 do not match the pods of other clusters"
-        for block in blocks:
-            if not block.cidr.prefixlen:
-                if engine.options.dual_stack:
-                    yield f"{rule.path}: {block.cidr} matches pods in both address families"
-                continue
-            touched = _sample(engine, Selector(block=replace(block, one_suffices=True)))
-            if not all(any(selects(each, peer) for each in rule.peers or ()) for peer in touched):
-                effect = "denies all" if rule.deny else "does not allow any"
+        certain = [each for family in rule.by_family for each in family.certain]
+        possible = [each for family in rule.by_family for each in family.possible]
+        effect = "denies all" if rule.deny else "does not allow any"
+        for item in filter(tests_cluster, (item for each in possible for item in each.requirements)):
+            yield (
+                f"{rule.path}: networks contains only a part of the pod networks of {', '.join(item.values)}, "
+                f"so the rule {effect} of the pods there; select pods by their labels"
+            )
+        if REMOTE_NODES in possible:
+            yield f"{rule.path}: networks may contain some nodes of other clusters, so the rule {effect} of their nodes"
+        for block in (each.block for each in certain if each.block):
+            touched = _sample(engine, Selector((NAMESPACED,), replace(block, one_suffices=True)))
+            if not all(any(selects(each, peer) for each in (*certain, *(rule.peers or ()))) for peer in touched):
                 yield (
                     f"{rule.path}: {block.cidr} contains only some pods of an identity, so the rule {effect} of that "
                     "identity's pods; select pods by their labels"
@@ -131,7 +156,14 @@ class _OverrideSearch:
                     return False
                 if all(matches_flow(each, subject, peer, protocol=protocol, port=port) for each in (rule, other)):
                     self._spend(len(admin))
-                    matching = matching_steps(admin, subject, peer, Packet(protocol, port), egress=rule.egress)
+                    matching = matching_steps(
+                        admin,
+                        subject,
+                        peer,
+                        Packet(protocol, port),
+                        egress=rule.egress,
+                        ip_version=step.ip_version or 4,
+                    )
                     if walk_tiers(matching, partial(matches_any, name=name)).admin.first == step:
                         return True
         return False

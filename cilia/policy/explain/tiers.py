@@ -19,12 +19,16 @@ def tiered_rules(specs: Iterable[tuple[str, Spec]]) -> TieredRules:
     return tuple(each for key, spec in specs if spec.tier for each in steps_of(key, spec, ordered_rules(spec)))
 
 
-def matching_steps(rules: TieredRules, subject: Peer, peer: Peer, packet: Packet, *, egress: bool) -> list[Step]:
+def matching_steps(
+    rules: TieredRules, subject: Peer, peer: Peer, packet: Packet, *, egress: bool, ip_version: int
+) -> list[Step]:
     """Return the rules for a flow's direction, peer and port, whatever their names are."""
     return [
         step
         for step, rule in rules
-        if rule.egress == egress and matches_flow(rule, subject, peer, protocol=packet.protocol, port=packet.port)
+        if rule.egress == egress
+        and rule.ip_version in (0, ip_version)
+        and matches_flow(rule, subject, peer, protocol=packet.protocol, port=packet.port)
     ]
 
 

@@ -20,6 +20,7 @@ from cilia.policy.engine.rules import (
     Requirement,
     Selector,
     group_value_key,
+    unmap,
     within,
 )
 from cilia.policy.language.documents import Field
@@ -43,7 +44,7 @@ def read_prefix(at: Field, *, bare: bool = True) -> Prefix:
         at.refuse("must be a CIDR, such as 10.0.0.0/8")
     try:
         ip_address(address)
-        return ip_network(text, strict=False)
+        return unmap(ip_network(text, strict=False))
     except ValueError:
         at.refuse("must be a CIDR, such as 10.0.0.0/8")
 
@@ -108,6 +109,8 @@ def _read_excepts(at: Field | None, cidr: Prefix) -> tuple[Prefix, ...]:
     holes = []
     for item in at.items() if at is not None else ():
         hole = read_prefix(item, bare=False)
+        if hole.version != cidr.version and within(ip_network(item.text(), strict=False), cidr):
+            continue  # IPv4-mapped, and an IPv6 prefix matches no IPv4 address anyway
         if not within(hole, cidr):
             item.refuse(f"must be within {cidr}")
         holes.append(hole)

@@ -18,7 +18,8 @@ from cilia.policy.engine.rules import (
     Spec,
     Tier,
 )
-from cilia.policy.engine.tiers import select_all_nodes, select_networks
+from cilia.policy.engine.tier_networks import select_networks
+from cilia.policy.engine.tiers import select_all_nodes
 from cilia.policy.language.addresses import read_prefix
 from cilia.policy.language.documents import Field, Mapping, path_in_object, read_both, read_each
 from cilia.policy.language.enforcement import AUDIT, SHADOW

@@ -7,6 +7,7 @@ from ipaddress import ip_address, ip_network
 from cilia.contracts.gateway_labels import replica_labels
 from cilia.contracts.identities import Numbering, Reserved, host_range, node_range, prefix_range
 from cilia.contracts.ids import Identity
+from cilia.contracts.inspection import ClusterNetworks
 from cilia.contracts.labels import Labels, named_port_labels, node, parse_labels, workload
 from cilia.contracts.names import POD_OF
 from cilia.contracts.node_labels import HOSTNAME_LABEL, OS_LABEL
@@ -57,6 +58,7 @@ class DescribedEnd:
         node: Name of the node that it is or runs on; empty if none is described.
         host: A node's identity for its own pods; None if it is not a node.
         is_fqdn: It is an external destination, and ``name`` is its DNS name.
+        is_ipv6: It is a pod or node that was given by an IPv6 address.
     """
 
     name: str
@@ -66,6 +68,7 @@ class DescribedEnd:
     node: str = ""
     host: Identity | None = None
     is_fqdn: bool = False
+    is_ipv6: bool = False
 
     def number(self, port: str, protocol: int) -> int | None:
         """Resolve a port number or name. Return None if the name is undefined."""
@@ -93,7 +96,7 @@ class DescribedCluster:
     def __init__(self, description: Description, policies: Sequence[ParsedPolicy]) -> None:
         self.description = description
         options = Options(mode=description.mode, dual_stack=description.dual_stack, cluster=description.cluster)
-        self.engine = Engine(options)
+        self.engine = Engine(replace(options, networks=_remote_networks(description)))
         self.engine.apply(map(_service_event, description.services))
         self.policies = {item.key: with_peers(item.policy, self.engine.services) for item in policies}
         self._labels: dict[Labels, Identity] = {}
@@ -117,7 +120,7 @@ class DescribedCluster:
         self.parties |= {name: self.find(name) for name in outside}
         self.fqdns = [self._fqdn_peer(read_name("fqdns", name)) for name in description.fqdns]
         self._evaluator = Evaluator(self.engine)
-        self._states: dict[Identity, StateLookup] = {}
+        self._states: dict[tuple[Identity, int], StateLookup] = {}
         self.firewalls = describe_firewalls(description, self.engine)
 
     def pod(self, name: str) -> IpOwner | None:
@@ -150,8 +153,9 @@ class DescribedCluster:
             address = ip_network(ip_address(name))
         except ValueError:
             raise BadDescription(repr(name), "is not a pod, identity, entity or address of this cluster") from None
-        known = self._at.get(str(address.network_address))
-        return known or DescribedEnd(name, self.identity_of(address), address=address)
+        if known := self._at.get(str(address.network_address)):
+            return replace(known, is_ipv6=address.version == 6)
+        return DescribedEnd(name, self.identity_of(address), address=address)
 
     def find_destination(self, text: str) -> DescribedEnd:
         """Return a party as :meth:`find` does, or else the external destination with a DNS name."""
@@ -168,10 +172,11 @@ class DescribedCluster:
             return end_of_name(self.engine, end.name)
         if end.address is not None:
             return end_of_address(self.engine, end.address)
+        version = _ip_version(end, other)
         if not self.description.host_firewall or not end.node:
-            return end_of_identity(self.engine, end.identity, end.name)
+            return replace(end_of_identity(self.engine, end.identity, end.name), ip_version=version)
         identity = end.host if end.host and end.node == other.node else end.identity
-        return replace(end_of_identity(self.engine, identity, end.name), owner=_address_owner(end))
+        return replace(end_of_identity(self.engine, identity, end.name), owner=_address_owner(end), ip_version=version)
 
     def _fqdn_peer(self, name: str) -> DescribedEnd:
         return DescribedEnd(name, end_of_name(self.engine, name).peer.identity, is_fqdn=True)
@@ -187,7 +192,7 @@ class DescribedCluster:
         """Return the verdicts on a flow, from the policy map entries that the kernel would have."""
 
         def side(subject: DescribedEnd, peer: DescribedEnd, egress: bool) -> Verdict | None:
-            state = self._map_state(subject.identity)
+            state = self._map_state(subject.identity, _ip_version(subject, peer))
             if state is None:
                 return None
             if is_prohibited(peer.identity, peer.address, Packet(protocol, port), egress=egress):
@@ -201,12 +206,12 @@ class DescribedCluster:
 
         return FlowVerdict(side(source, destination, True), side(destination, source, False))
 
-    def _map_state(self, subject: Identity) -> StateLookup | None:
+    def _map_state(self, subject: Identity, version: int) -> StateLookup | None:
         if subject not in self.engine.subjects:
             return None
-        if subject not in self._states:
-            self._states[subject] = StateLookup(self.engine.map_state(subject), self._unknown_pods.get)
-        return self._states[subject]
+        if (key := (subject, version)) not in self._states:
+            self._states[key] = StateLookup(self.engine.map_state(subject), self._unknown_pods.get, ip_version=version)
+        return self._states[key]
 
     def _load_identities(self) -> Iterator[DescribedEnd]:
         for item in self.description.identities:
@@ -283,6 +288,19 @@ class DescribedCluster:
         for prefix, number in self._prefixes.items():
             labels = labels_of_prefix(prefix, dual_stack=self.description.dual_stack)
             yield IdentityPut(Identity(number), labels | {API_SERVER} if prefix in self._servers else labels)
+
+
+def _ip_version(one: DescribedEnd, other: DescribedEnd) -> int:
+    return 6 if one.is_ipv6 or other.is_ipv6 else 4
+
+
+def _remote_networks(description: Description) -> tuple[ClusterNetworks, ...]:
+    """Take the addresses of each remote cluster's described pods for its networks."""
+    found: dict[str, list[str]] = {}
+    for pod in description.pods:
+        if pod.cluster not in ("", description.cluster):
+            found.setdefault(pod.cluster, []).extend(pod.addresses)
+    return tuple(ClusterNetworks(name, tuple(addresses)) for name, addresses in found.items())
 
 
 def build_cluster(description: Description, *, source: str = "", more_policies: str = "") -> DescribedCluster:

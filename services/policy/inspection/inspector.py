@@ -136,7 +136,8 @@ class Inspector:
         options = self._informer.resolver.current().options
         barred, shared = tuple(sorted(map(str, options.barred))), options.shared_secret_namespaces
         namespaces = None if shared is None else tuple(sorted(shared))
-        return inspection.EngineSettings(barred, options.probes_pass, options.http_normalize_path, namespaces)
+        networks = self._informer.resolver.current().cluster_networks
+        return inspection.EngineSettings(barred, options.probes_pass, options.http_normalize_path, namespaces, networks)
 
     async def idle_policies(self, request: InspectPolicies) -> IdlePolicies:
         """Return the requested policies that select no endpoint, with label hints for the first

@@ -16,8 +16,9 @@ from cilia.contracts.node_addresses import AddressLabels, address_keys
 from cilia.contracts.service_parts import read_part, unreadable_part
 from cilia.contracts.tables import Endpoint, EndpointKey, PolicyObject
 from cilia.policy.engine.clusters import remote_labels
-from cilia.policy.engine.events import ServiceChanged
+from cilia.policy.engine.events import NetworksChanged, ServiceChanged
 from cilia.policy.stored.identity_endpoints import EndpointEvent
+from cilia.policy.stored.networks import read_networks, unreadable_networks
 from cilia.policy.stored.policies import unreadable_row
 from services.policy.hosts.contents import DocumentEvent, VersionEvent
 from services.policy.hosts.records import Version
@@ -77,6 +78,7 @@ Event = (
     | IdentityEvent
     | EndpointEvent
     | ServiceChanged
+    | NetworksChanged
     | CauseEvent
     | DocumentEvent
     | VersionEvent
@@ -104,11 +106,15 @@ def read_event(keys: Keys, key: str, value: bytes | None) -> Event | None:
         return AddressEvent(key.removeprefix(prefix), None if value is None else _ADDRESS_LABELS_DECODER.decode(value))
     if key == keys.policy_cause:
         return None if value is None else CauseEvent(_CAUSE_DECODER.decode(value))
-    return (
-        LayoutEvent(requires_reload(value), shared_epoch(value))
-        if key == layout_key(keys)
-        else _read_host_record(keys, key, value)
-    )
+    return _read_rare_event(keys, key, value)
+
+
+def _read_rare_event(keys: Keys, key: str, value: bytes | None) -> Event | None:
+    if key.startswith((keys.pools, keys.remotes)):
+        return NetworksChanged(key, None if value is None else read_networks(keys, key, value))
+    if key == layout_key(keys):
+        return LayoutEvent(requires_reload(value), shared_epoch(value))
+    return _read_host_record(keys, key, value)
 
 
 def _read_host_record(keys: Keys, key: str, value: bytes | None) -> DocumentEvent | VersionEvent | None:
@@ -128,6 +134,8 @@ def unreadable_event(keys: Keys, key: str) -> Event | None:
     if key.startswith(keys.services):
         name = key.removeprefix(keys.services)
         return ServiceChanged(name, unreadable_part(name))
+    if key.startswith((keys.pools, keys.remotes)):
+        return NetworksChanged(key, unreadable_networks(keys, key))
     return _read_host_record(keys, key, None)
 
 

@@ -106,6 +106,8 @@ class PolicyInformer(BaseInformer):
             keys.endpoints,
             keys.nodes,
             keys.services,
+            keys.pools,
+            keys.remotes,
             keys.remote_identities,
             address_keys(keys),
             layout_key(keys),

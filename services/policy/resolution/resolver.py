@@ -380,7 +380,7 @@ class EngineResolver:
                     yield engine.IdentityRemoved(identity)
                 case IdentityEvent(identity, labels) if labels is not None:
                     yield engine.IdentityPut(identity, labels)
-                case engine.ServiceChanged():
+                case engine.ServiceChanged() | engine.NetworksChanged():
                     yield event
                 case AddressEvent(prefix, stored):
                     self._addresses.pop(prefix, None)

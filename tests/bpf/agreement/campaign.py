@@ -98,7 +98,9 @@ class Comparison:
         self._judge = Evaluator(world.engine)
         self._has_audits = any(spec.audit for policy in world.policies.values() for spec in policy.specs)
         home = world.engine.home
-        options = Options(mode=world.engine.mode, cluster=home.name, peer_clusters=home.peers)
+        options = Options(
+            mode=world.engine.mode, cluster=home.name, peer_clusters=home.peers, networks=world.engine.cluster_networks
+        )
         self._outlook = FlowEvaluator(world.policies.values(), options)
         self._parties = [*self._pods(), *map(self._outsider, (*OUTSIDERS, *NOBODY)), *self._nodes()]
 

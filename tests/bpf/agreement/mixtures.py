@@ -48,6 +48,7 @@ ACK = 0x10
 ALLOWED_NAMES = cluster_policy(
     "names",
     egress("Pass", ALL_PODS),
+    egress("Accept", {"networks": ["198.51.100.0/24", "192.0.2.0/24"]}, port_of(53, "udp")),
     egress("Accept", ALL_ADDRESSES, port_of(53, "udp")),
     egress("Accept", {"domainNames": ["a.test"]}, port_of(443)),
     egress("Deny", {"networks": ["198.51.100.0/24"]}),

@@ -8,7 +8,7 @@ import pytest
 
 from cilia.localcluster.cluster import LocalCluster
 from cilia.localcluster.demo.dns import look_up, serve_names
-from laboratory.cluster_policies import ALL_ADDRESSES, ALL_PODS, KIND, cluster_policy, egress, ingress, pods
+from laboratory.cluster_policies import ALL_ADDRESSES, ALL_PODS, KIND, cluster_policy, egress, ingress, pods, port
 from laboratory.faults.etcd_backups import restore_snapshot, save_snapshot
 from laboratory.wait import block_until
 from tests.cluster.http.web import PORT, PUBLIC, assert_filtered, policy, status
@@ -16,7 +16,7 @@ from tests.cluster.hubble.conftest import hubble
 
 __all__ = ["hubble"]
 pytestmark = pytest.mark.cluster
-ACCEPTED, OTHER = "a.api.example.test", "example.test"
+ACCEPTED, OTHER, UNTRUSTED = "a.api.example.test", "example.test", "early.test"
 
 
 @pytest.fixture(scope="module")
@@ -42,8 +42,16 @@ def is_dropped(client, address):
 async def test_domain_names_are_accepted_before_a_denial_of_all_addresses(cluster, policies, client, server, serve):
     serve(world := cluster.external_host())
     by_name = egress("Accept", {"domainNames": ["*.example.test"]})
-    policies.apply(guard(egress("Pass", ALL_PODS), by_name, egress("Deny", ALL_ADDRESSES)))
-    with closing(serve_names(server, {ACCEPTED: world.ipv4, OTHER: world.ipv4})):
+    policies.apply(
+        guard(egress("Pass", ALL_PODS), egress("Accept", {"domainNames": [UNTRUSTED]}), egress("Deny", ALL_ADDRESSES))
+    )
+    with closing(serve_names(server, dict.fromkeys((ACCEPTED, OTHER, UNTRUSTED), world.ipv4))):
+        assert await look_up(client, server.ipv4, UNTRUSTED) == world.ipv4
+        assert is_dropped(client, world.ipv4)
+        resolver = egress(
+            "Accept", {"namespaces": {"matchLabels": {"kubernetes.io/metadata.name": "default"}}}, port(53, "udp")
+        )
+        policies.apply(guard(resolver, by_name, egress("Deny", ALL_ADDRESSES)))
         assert await look_up(client, server.ipv4, OTHER) == world.ipv4
         assert is_dropped(client, world.ipv4)
         assert await look_up(client, server.ipv4, ACCEPTED) == world.ipv4
@@ -51,6 +59,12 @@ async def test_domain_names_are_accepted_before_a_denial_of_all_addresses(cluste
     assert ": ALLOWED" in policies.cilia("policy", "explain", client.name, world.ipv4, str(PORT)).stdout
     policies.apply(guard(egress("Deny", {"networks": [f"{world.ipv4}/32"]}), by_name))
     assert is_dropped(client, world.ipv4)
+
+
+def test_denied_network_holds_only_in_its_address_family(policies, client, server, seen):
+    for prefix, denied, other in (("10.0.0.0/8", server.ipv4, server.ipv6), ("::/0", server.ipv6, server.ipv4)):
+        policies.apply(guard(egress("Deny", {"networks": [prefix]})))
+        assert (is_dropped(client, denied), status(client, other)) == (True, 200)
 
 
 def test_admin_accept_lifts_http_rules_and_pass_keeps_them(policies, client, server, seen):

@@ -39,7 +39,7 @@ def peers_allowed_more_than_nodes(entries: Mapping[PolicyKey, PolicyEntry], peer
     """Return the external peers to which a policy allows more than to ``remote-node``."""
     from cilia.policy.engine.verdict import StateLookup  # only the agents of a large mesh load it
 
-    lookup, node = StateLookup(entries), Identity(Reserved.REMOTE_NODE)
+    lookup, node = StateLookup(entries, ip_version=0), Identity(Reserved.REMOTE_NODE)
     if any(key.identity == BY_NAME or key.is_domain_names or _has_fqdns(row) for key, row in entries.items()):
         return set(peers)  # any name may resolve to a node's address
     # A verdict can change only at the start of a port range, or just after its end.

@@ -140,7 +140,8 @@ def test_names_keep_their_place_among_denials_and_admit_no_names_of_other_polici
 
 def test_domain_names_learn_from_lookups_without_allowing_any():
     names = tiered(("Accept", {"domainNames": ["a.test"]}))
-    assert StateLookup(Client(names).entries).has_dns_rule(NEW_IDENTITY, protocol=17, port=53)
+    learns = partial(StateLookup(Client(names).entries).has_dns_rule, protocol=17, port=53)
+    assert [learns(Reserved.HOST), learns(NEW_IDENTITY)] == [True, False]
     ports = {"ports": [{"port": "53"}], "rules": {"dns": [{"matchName": "b.test"}]}}
     client = Client(names, tenant(egress=[{"toEndpoints": [{"matchLabels": {"app": "db"}}], "toPorts": [ports]}]))
     query = partial(StateLookup(client.entries).decide_query, client.find("db").identity, protocol=17, port=53)
@@ -151,5 +152,7 @@ def test_domain_names_learn_from_lookups_without_allowing_any():
 def test_endpoint_listing_describes_tiered_entries():
     rules = ("Pass", pods("db")), ("Accept", {"domainNames": ["a.test"]}), ("Deny", {"networks": ["0.0.0.0/0", "::/0"]})
     entries = Client(tiered(*rules), tenant(egress=[{}])).entries
-    shown = {_format_verdict(key, entry) for key, entry in entries.items() if key.egress}
+    shown = {_format_verdict(key, entry) for key, entry in entries.items() if key.egress and not entry.peer_set}
     assert shown == {"allow name list 1, else deny", "name list 1", "learn names", "deny by default"}
+    shown = {_format_verdict(*each) for each in Client(tiered(("Deny", IPV4))).entries.items()}
+    assert shown >= {"exception 1, else deny", "exception 1: allow for IPv6"}
