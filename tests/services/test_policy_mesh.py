@@ -1,8 +1,11 @@
 """Tests the policy component with remote clusters' state in a real etcd."""
 
+
+from contextlib import suppress
+
 import msgspec
 
-from cilia.contracts.explanations import VerdictReason
+from cilia.contracts.explanations import Explained, ExplainFlow, PeerSelector, VerdictReason
 from cilia.contracts.ids import EndpointId, NodeName
 from cilia.contracts.keys import Keys
 from cilia.contracts.labels import canonical
@@ -10,8 +13,11 @@ from cilia.contracts.mesh import Membership, Remote
 from cilia.contracts.policies import ApplyPolicies, PoliciesChanged
 from cilia.contracts.realisation import Realised, WaitRealised
 from cilia.contracts.tables import Endpoint, Node
+from cilia.errors import Refused
+from laboratory.cluster_policies import cluster_policy, egress
 from laboratory.programs.services import Harness
-from laboratory.requests import ask
+from laboratory.requests import ask, register
+from laboratory.wait import wait_until
 from tests.services.test_policy_explain import explain, place, policy_service
 from tests.unit.policy.mesh import B_WEB, OF_B, PODS, B, all_of, app, document, rule
 
@@ -53,3 +59,27 @@ async def test_policy_rollout_does_not_wait_for_nodes_of_remote_clusters(stage: 
         "192.0.2.10": ("192.0.2.10", False, [80, 81, 82]),
     }
     assert waited.stragglers == ("n1",)
+
+
+async def test_denied_networks_cover_a_cluster_that_is_connected_later_but_no_other_local_node(stage: Harness) -> None:
+    guard = cluster_policy("guard", egress("Deny", {"networks": ["10.2.0.0/15"]}))
+
+    async def apply() -> object:
+        with suppress(Refused):  # a new kind needs the leaders of all components
+            return await ask(
+                stage.bus, "policy", "apply", ApplyPolicies(msgspec.json.encode(guard).decode()), PoliciesChanged
+            )
+        return None
+
+    async with stage.inside("ipam"), stage.inside("identity"), stage.inside("loadbalancer"), stage.inside("policy"):
+        await wait_until(apply)
+        await register(stage.bus, "n2")
+        await import_b(stage)
+
+        async def reaches(name: str) -> bool:
+            request = ExplainFlow(PeerSelector(labels=("app=db",)), PeerSelector(name), "80/TCP", revision)
+            return (await ask(stage.bus, "policy", "explain", request, Explained)).allowed
+
+        _, revision = await stage.kvstore.range(Keys(stage.cluster).remotes)
+        assert [await reaches(each) for each in ("b/shop/web", "10.2.9.9", "192.0.2.9")] == [False] * 3
+        await wait_until(lambda: reaches("n2"))
