@@ -9,7 +9,7 @@
 
 #include "lib/emit/deny.h"
 #include "lib/host/classify.h"
-#include "lib/host/dns.h"
+#include "lib/host/lookups.h"
 #include "lib/host/evaluate.h"
 #include "lib/host/proxy.h"
 #include "lib/trace/drop.h"

@@ -14,7 +14,7 @@
 
 #include "lib/dns/host_proxy.h"
 #include "lib/dns/proxy.h"
-#include "lib/host/dns.h"
+#include "lib/host/lookups.h"
 #include "lib/host/fast.h"
 #include "lib/host/flows.h"
 #include "lib/nat/ports.h"
