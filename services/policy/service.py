@@ -68,20 +68,15 @@ async def run(config: Config, resolver: EngineResolver, parse: Parse) -> None:
         informer, metrics = _make_informer(resources, config, resolver), Metrics()
         keys, ledger, progressed = informer.keys, informer.ledger, informer.progressed
         history, capacities = History(etcd, keys.policy_revisions), MapCapacities(bus)
-        waiter = RevisionWaiter(
-            bus, ledger, reach=informer.reach, confirm=mirror.confirm_complete, progressed=progressed
-        )
+        confirm = mirror.confirm_complete
+        waiter = RevisionWaiter(bus, ledger, reach=informer.reach, confirm=confirm, progressed=progressed)
         newest = _measure_propagation(resources, waiter, metrics)
         services, secrets = ResolvedServices(informer), SecretRequests(bus, informer, make_vault(resources))
         _register_metrics(metrics, informer)
         store = _make_store(bus, informer, capacities, services)
         hosts = HostRollout(resources, config, informer, _make_reservation(bus, informer))
-        checks = (
-            partial(check_dns_rules, informer),
-            partial(admit_layer7, informer),
-            secrets.check_policies,
-            partial(check_tiers, informer),
-        )
+        dns, layer7 = partial(check_dns_rules, informer), partial(admit_layer7, informer)
+        checks = dns, layer7, secrets.check_policies, partial(check_tiers, informer)
         inspector, changes = Inspector(informer, waiter), ChangeWaiter(informer, waiter)
         requests = Requests(store, parse, history, changes.wait, informer.explain, informer.verdict_keys, *checks)
         files = BrokenFiles(etcd, keys, partial(sync_source, mirror.barrier, requests.sync), inspector.summary)

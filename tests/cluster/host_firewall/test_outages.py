@@ -42,7 +42,9 @@ async def test_node_rolls_back_to_a_version_that_only_its_agent_remembers(scene,
     scene.cilia("policy", "confirm")
     await scene.wait_for()
     save_snapshot(cluster, tmp_path / "backup")
-    scene.apply(host_policy(ingress=[rule(OPEN, fromCIDR=cidrs(scene.world))]))
+    # node3 loses its copy. It needs a version of its own, or the other nodes would offer it.
+    own = host_policy("own", nodeSelector={"matchLabels": {"kubernetes.io/hostname": "node3"}}, ingress=[{}])
+    scene.apply(host_policy(ingress=[rule(OPEN, fromCIDR=cidrs(scene.world))]), own)
     confirmed = scene.hosts()["node2"].confirmed
     kept, lost = (cluster.layout.node_state(node) / COPIES_FILE for node in ("node2", "node3"))
     await wait_until(lambda: str(confirmed) in kept.read_text())
