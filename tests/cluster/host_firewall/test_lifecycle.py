@@ -65,7 +65,7 @@ class Node:
 @pytest.fixture
 async def node(cluster: LocalCluster) -> AsyncIterator[Node]:
     made = Node(cluster)
-    Policies(cluster).apply(POLICY)
+    Policies(cluster).cilia("policy", "apply", "--force", "--wait", "-f", "-", text=POLICY).check_returncode()
     async with echoing([made.host], tcp=(SSH, CLOSED)):
         assert await made.is_filtered()
         yield made
