@@ -134,7 +134,7 @@ SUITES: Final = _with_paths(
         "host-firewall",
         "host policies on real traffic: SSH, 200 random policies, faults; with tiers, encryption, BGP and DSR",
         "pytest tests/cluster/host_firewall",
-        minutes=7,
+        minutes=9,
         tests=("tests/cluster/host_firewall",),
         packages=("bgp", "dns", "ssh"),
     ),

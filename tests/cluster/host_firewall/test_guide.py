@@ -4,6 +4,7 @@ import asyncio
 import json
 import re
 import shlex
+from dataclasses import replace
 from ipaddress import ip_network
 from pathlib import Path
 
@@ -14,9 +15,12 @@ from laboratory.command_line import cilia
 from laboratory.dns.servers import dnsmasq
 from laboratory.traffic.echo_servers import echoing
 from laboratory.wait import wait_while
+from tests.cluster import host_firewall
 from tests.cluster.host_firewall.scene import CLOSED, OPEN, Connection, at, expect, run_in
 
 pytestmark = pytest.mark.cluster
+CLUSTER_CONFIG = replace(host_firewall.CLUSTER_CONFIG, sweep_seconds=60)
+"""Differs from the package's, so that the recorder has no flows of other tests."""
 GUIDE = (Path(__file__).parents[3] / "docs/guides/host-firewall.md").read_text()
 SSH, HTTPS, NAME = 22, 443, "deb.example.test"
 
