@@ -97,7 +97,7 @@ enum ct_role {
 
 /* What the client of a flow without a role has called (lib/trace/direct.h). */
 enum ct_origin {
-	CT_ORIGIN_NODE = 0x7ffffffe, /* another node, by tunnel; see lib/policy/pod_to_node.h */
+	CT_ORIGIN_NODE = 0x7ffffffe,   /* another node, by tunnel; see lib/policy/pod_to_node.h */
 	CT_ORIGIN_DIRECT = 0x7fffffff, /* the client called no Service */
 };
 

@@ -117,7 +117,7 @@ static __always_inline bool keeps_pod_address(const struct pipeline *state)
 	const struct packet *packet = &state->packet;
 
 	if (!masquerades || is_non_masquerade(packet) ||
- (is_native && has_host_firewall && state->info.endpoint[0]))
+	    (is_native && has_host_firewall && state->info.endpoint[0]))
 		return true;
 	return !state->parse_verdict &&
 	       (is_reply(packet) ||

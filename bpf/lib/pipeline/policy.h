@@ -189,7 +189,7 @@ static __always_inline bool needs_handshake(const struct proxy_decision *proxy,
 
 /* Choose the next hops of an evaluated flow, and fill in its entry. */
 __noinline int route_entry(struct __sk_buff *ctx, struct pipeline *state,
-					const struct ct_entry *old)
+			   const struct ct_entry *old)
 {
 	const struct packet *packet;
 	struct decision *decision;

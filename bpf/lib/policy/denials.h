@@ -90,8 +90,8 @@ static __always_inline struct denial *find_denial(struct __sk_buff *ctx, __u32 f
 }
 
 /* Return the cached denial of a packet that has no conntrack entry, or NULL. */
-static __always_inline const struct denial *denial_of(struct __sk_buff *ctx, const struct packet *packet,
-					   const struct ct_lookup *lookup)
+static __always_inline const struct denial *
+denial_of(struct __sk_buff *ctx, const struct packet *packet, const struct ct_lookup *lookup)
 {
 	struct tunnel_source source = {packet->identity, packet->tunnel};
 	const struct denial *denial =
