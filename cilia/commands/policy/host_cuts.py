@@ -4,6 +4,7 @@ The new rules are compared with those that each node enforces. After a rollback,
 the stored policies.
 """
 
+from collections import Counter
 from collections.abc import Mapping, Sequence
 from functools import cache
 from itertools import zip_longest
@@ -67,7 +68,10 @@ async def find_host_cuts(session: Session, hosts: Sequence[Host], changes: Seque
     def find_cut(flows: Sequence[RecordedFlow], unit: str, ends: NodeEnds | None = None) -> list[str]:
         found = compare([each for each in merge_flows(flows) if each.passed], before, after, ends)
         partly = (each for each in found.uncertain if each.uncertainty.startswith(PARTLY_DENIED))
-        return [_describe(each, unit) for each in (*found.newly_denied, *partly)]
+        totals = Counter[tuple[str, str]]()  # a peer has other labels under each set of policies
+        for each in (*found.newly_denied, *partly):
+            totals[_describe(each)] += each.count
+        return [f"{flow} ({count(total, unit)}): {cause}" for (flow, cause), total in totals.most_common()]
 
     recorded, nodes = await _fetch_recorded(session, affected), await fetch_nodes(session)
     firewalls = await inspect_hosts(session, _interleave(new))
@@ -137,8 +141,9 @@ async def _fetch_recorded(session: Session, hosts: Sequence[Host]) -> list[Recor
     return [each for each in flows if each.node in names]
 
 
-def _describe(change: FlowChange, unit: str) -> str:
+def _describe(change: FlowChange) -> tuple[str, str]:
+    """Return a flow, and why it is denied."""
     rules = [f"{policy_name(each.policy)} {each.rule}" for each in change.rules]
     cause = f"denied by {join_few(rules)}" if rules else change.uncertainty or "no rule allows it"
     destination = with_names(change.destination, change.destination_names, change.query)
-    return f"{change.source} -> {destination} {change.port}/{change.protocol} ({count(change.count, unit)}): {cause}"
+    return f"{change.source} -> {destination} {change.port}/{change.protocol}", cause

@@ -105,16 +105,19 @@ def _as_one_node(flows: Iterable[RecordedFlow], wanted: NodeFilter, node: Record
     for flow in flows:
         verdict = PolicyVerdict.ALLOWED if flow.verdict is PolicyVerdict.AUDITED else flow.verdict
         if wanted.admits(flow.source):
-            yield structs.replace(flow, source=node, destination=_without_family(flow.destination), verdict=verdict)
+            yield structs.replace(flow, source=node, destination=_plain_peer(flow.destination), verdict=verdict)
         elif wanted.admits(flow.destination):
-            source = _without_family(flow.source)
+            source = _plain_peer(flow.source)
             if network := _find_network(source, wanted.trusted):
                 source = structs.replace(source, address=str(network))
             yield structs.replace(flow, source=source, destination=node, verdict=verdict)
 
 
-def _without_family(end: RecordedPeer) -> RecordedPeer:
-    """Give an external address the same labels, whether or not a policy had a CIDR for it."""
+def _plain_peer(end: RecordedPeer) -> RecordedPeer:
+    """Drop the labels of a node or an address that depend on the policies at the time."""
+    for entity in (Reserved.KUBE_APISERVER, Reserved.REMOTE_NODE):
+        if entity.label in end.labels and not end.address:
+            return structs.replace(end, labels=tuple(sorted({entity.label, Reserved.REMOTE_NODE.label})))
     has_family = end.labels in ((Reserved.WORLD_IPV4.label,), (Reserved.WORLD_IPV6.label,))
     return structs.replace(end, labels=(Reserved.WORLD.label,)) if has_family else end
 

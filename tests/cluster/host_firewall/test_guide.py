@@ -4,6 +4,7 @@ import asyncio
 import json
 import re
 import shlex
+import time
 from dataclasses import replace
 from ipaddress import ip_network
 from pathlib import Path
@@ -11,6 +12,7 @@ from pathlib import Path
 import pytest
 
 from cilia.contracts.host_policy import HostState
+from cilia.contracts.times import format_rfc3339
 from laboratory.command_line import cilia
 from laboratory.dns.servers import dnsmasq
 from laboratory.traffic.echo_servers import echoing
@@ -30,12 +32,15 @@ class Reader:
 
     def __init__(self, scene, directory):
         self.scene, self.directory = scene, directory
+        self.began = format_rfc3339(time.time_ns())
         self.blocks = iter(re.findall(r"```sh\n(.*?)```", GUIDE, re.DOTALL))
         (directory / "record.yaml").write_text(re.findall(r"```yaml\n(.*?)```", GUIDE, re.DOTALL)[0])
 
     def run(self, line, code=0):
         trusted = ip_network(self.scene.world.ipv4).supernet(new_prefix=24)
         command, _, file = line.replace("192.0.2.0/24", str(trusted)).partition(" > ")
+        if re.match("cilia (flows|policy generate|policy shadow)", command):  # other tests share the record
+            command += f" --since {self.began}"
         done = cilia("--cluster", self.scene.cluster.layout.name, *shlex.split(command)[1:], directory=self.directory)
         print(line, done.stdout[-4000:], done.stderr, sep="\n")
         assert done.returncode == code
@@ -85,6 +90,11 @@ async def test_guide_turns_recorded_traffic_into_a_firewall_without_the_scanner(
         assert session.works()
         await expect([*used, (world, node, HTTPS)], unused)
 
+        firewall = tmp_path / "firewall.yaml"
+        firewall.write_text(re.sub(rf"(port: .){SSH}\b", r"\g<1>23", firewall.read_text()))
+        refused = reader.run("cilia policy apply -f firewall.yaml", code=1).stderr
+        assert f"{world.ipv4} -> node1 {SSH}/TCP (2 connections)" in refused
+
     reader.check_explanations(used, "allowed")
     reader.check_explanations(unused, "denied")
     assert reader.next_block().count("DENIED") == 2
@@ -93,7 +103,3 @@ async def test_guide_turns_recorded_traffic_into_a_firewall_without_the_scanner(
     flow = json.loads(reader.run(f"{drops} -o jsonpb").stdout.splitlines()[-1])["flow"]
     assert (flow["traffic_direction"], flow["destination"]["labels"]) == ("INGRESS", ["reserved:host"])
     assert [each["name"] for each in flow["ingress_denied_by"]] == ["host-node1"]
-    firewall = tmp_path / "firewall.yaml"
-    firewall.write_text(re.sub(rf"(port: .){SSH}\b", r"\g<1>23", firewall.read_text()))
-    refused = reader.run("cilia policy apply -f firewall.yaml", code=1).stderr
-    assert f"{world.ipv4} -> node1 {SSH}/TCP (2 connections)" in refused

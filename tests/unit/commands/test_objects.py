@@ -111,7 +111,9 @@ def test_cilia_apply_validates_all_objects_then_stores_policies_before_services(
     run = cluster.run("--cluster", "k8s", "apply", "-f", "-", "-o", "json", text=MIXED)
     assert (run.json["policies"]["revision"], run.json["services"]["revision"]) == (7, 8)
     assert "apply them with kubectl" in run.err
-    order = [(each.subject.split(".")[1], each.message.dry_run) for each in cluster.requests]
+    check, *changes = cluster.requests
+    assert check.subject == "request.policy.hosts"  # host policies may use the CIDR group
+    order = [(each.subject.split(".")[1], each.message.dry_run) for each in changes]
     assert order == [("policy", True), ("loadbalancer", True), ("policy", False), ("loadbalancer", False)]
 
 

@@ -93,6 +93,7 @@ def test_one_policy_covers_pods_nodes_and_names_of_all_labelled_nodes() -> None:
     flows = (
         flow(POD, one, 9100),
         flow(RecordedPeer(("reserved:remote-node",)), two, 7946),
+        flow(RecordedPeer(("node:zone=a", "reserved:remote-node")), two, 7947),
         flow(one, outside("10.9.0.53"), 53, protocol="UDP", query="deb.example.com"),
         flow(one, outside("192.0.2.9", "deb.example.com"), 443),
     )
