@@ -49,7 +49,7 @@ async def test_domain_names_are_accepted_before_a_denial_of_all_addresses(cluste
         assert await look_up(client, server.ipv4, UNTRUSTED) == world.ipv4
         assert is_dropped(client, world.ipv4)
         resolver = egress(
-            "Accept", {"namespaces": {"matchLabels": {"kubernetes.io/metadata.name": "default"}}}, port(53, "udp")
+            "Accept", {"namespaces": {"matchLabels": {"kubernetes.io/metadata.name": "shop"}}}, port(53, "udp")
         )
         policies.apply(guard(resolver, by_name, egress("Deny", ALL_ADDRESSES)))
         assert await look_up(client, server.ipv4, OTHER) == world.ipv4

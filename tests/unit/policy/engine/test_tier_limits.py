@@ -161,3 +161,9 @@ def test_ipv4_mapped_prefix_of_another_policy_does_not_escape_a_denied_network()
     assert {*map(str, world.engine.prefixes)} == {"::/0", "192.0.2.0/24", "192.0.2.1/32"}
     world.engine.apply([IdentityPut(stored := PREFIX_SCOPE + 99, labels_of_prefix(parse_prefix(mapped)))])
     assert [reaches(world, each) for each in ("192.0.2.1", stored)] == [False, False]
+
+
+def test_accepted_pod_addresses_precede_a_denial_of_all_addresses_in_their_family():
+    world = guarded(network("Accept", "10.1.0.2/32", "10.1.0.9/32"), egress("Deny", ALL_ADDRESSES))
+    store(world, KEYS.pool("default"), Pool("10.1.0.0/16", 26))
+    assert [reaches(world, "shop/db"), reaches(world, "shop/db", 6), reaches(world, "shop/web")] == [True, False, False]
