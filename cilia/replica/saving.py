@@ -30,7 +30,17 @@ CHANGING_CALLS: Final = {
     "ipam": ("drain", "encryption-change"),
     "loadbalancer": ("apply", "delete", "mark"),
     "mesh": ("connect", "disconnect", "secret-encryption"),
-    "policy": ("apply", "sync", "delete", "rollback", "revert", "secret-apply", "secret-delete", "secret-encryption"),
+    "policy": (
+        "apply",
+        "sync",
+        "delete",
+        "rollback",
+        "revert",
+        "confirm",
+        "secret-apply",
+        "secret-delete",
+        "secret-encryption",
+    ),
 }
 """The calls by which users change the saved state."""
 LAGGING: Final = (
