@@ -26,7 +26,6 @@ class AgentEventKind(StrEnum):
     PORT_TAKEN = "port-taken"
     ADDRESS_GAINED = "address-gained"
     ADDRESS_LOST = "address-lost"
-    HOST_FIREWALL = "host-firewall"
 
 
 class AgentEvent(Message, frozen=True, omit_defaults=True):
@@ -39,7 +38,7 @@ class AgentEvent(Message, frozen=True, omit_defaults=True):
     subject: str = ""
     """What changed: a pod or service (``namespace/name``), a node, an address or kernel state."""
     number: Natural = 0
-    """Endpoint ID, policy revision or host version."""
+    """Endpoint ID or policy revision."""
     labels: tuple[str, ...] = ()
     detail: str = ""
     previous_revision: Natural = 0

@@ -194,7 +194,7 @@ def _open_host_firewall(
         return next(each for each in opened if isinstance(each, kind))
 
     policy, ipcache, host = find(PolicySubsystem), find(IpcacheSubsystem), find(HostSubsystem)
-    firewall = HostFirewallSubsystem(config, kernel, node, policy, ipcache, host, find(EventSubsystem).log)
+    firewall = HostFirewallSubsystem(config, kernel, node, policy, ipcache, host)
     firewall.guard_peers(find(BalancerSubsystem).directory, find(MeshSubsystem), find(BgpSubsystem))
     find(FlowSubsystem).follow_host(firewall.reconciler.enforced, lambda: firewall.reconciler.guards)
     published["host policy"] = firewall.copies.is_published

@@ -10,7 +10,6 @@ from typing import Final
 from msgspec.structs import replace
 
 from cilia.concurrency.notify import Wakeup
-from cilia.contracts.agent_events import AgentEventKind
 from cilia.contracts.host_policy import (
     AGENT_HOST_FIREWALL,
     HostAssignment,
@@ -21,7 +20,7 @@ from cilia.contracts.host_policy import (
     is_host_version,
 )
 from cilia.contracts.ids import Identity
-from cilia.contracts.tables import ONE_SHARD, policy_name
+from cilia.contracts.tables import ONE_SHARD
 from cilia.datapath.errors import DatapathError
 from cilia.diagnostics.metrics import Metrics
 from cilia.files.directory_watch import DirectoryWatch
@@ -33,7 +32,6 @@ from services.agent.datapath.drift.reporter import Drift
 from services.agent.datapath.kernel import Kernel
 from services.agent.lb.balancer.directory import ServiceDirectory
 from services.agent.lb.bgp.subsystem import BgpSubsystem
-from services.agent.monitoring.events.log import EventLog
 from services.agent.network.host.subsystem import HostSubsystem
 from services.agent.network.ipcache.subsystem import IpcacheSubsystem
 from services.agent.network.mesh.subsystem import MeshSubsystem
@@ -70,9 +68,8 @@ class HostFirewallSubsystem(Subsystem):
         policy: PolicySubsystem,
         ipcache: IpcacheSubsystem,
         host: HostSubsystem,
-        events: EventLog,
     ) -> None:
-        self._config, self._kernel, self._node, self._host, self._events = config, kernel, node, host, events
+        self._config, self._kernel, self._node, self._host = config, kernel, node, host
         self._due, self._devices_changed = Wakeup(), Wakeup()
         self._reports = Reports(node.bus, config.node)
         self._report, self._since = HostReport(config.node, HostState.OPEN), 0.0
@@ -204,9 +201,6 @@ class HostFirewallSubsystem(Subsystem):
             self._since, detail = time.monotonic(), f"{state}: {reason}" if reason else state.value
             level = logging.WARNING if state in (HostState.ROLLED_BACK, HostState.SUSPENDED) else logging.INFO
             log.log(level, "the host firewall is now %s", detail, extra={"version": wanted})
-            if state is not HostState.PENDING:
-                policies = ", ".join(map(policy_name, assignment.policies if assignment else ()))
-                self._events.add(AgentEventKind.HOST_FIREWALL, policies, number=wanted, detail=detail)
 
     async def _inspect(self, request: InspectHost) -> HostFirewall:
         trial, own = self.reconciler.probation.trial, self._host.addresses.own
