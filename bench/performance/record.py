@@ -22,6 +22,7 @@ RESULTS: Final = Path(__file__).with_name("results")
 BENCHMARKS: Final[dict[str, tuple[str, ...]]] = {
     "datapath": (),
     "host_routing": (),
+    "host_policy": (),
     "endpoint": (),
     "policy": (),
     "identity": (),
