@@ -6,7 +6,8 @@ compiler or a new feature still fits. A feature that needs more stack must becom
 of the packet pipeline (bpf/lib/pipeline/stage.h).
 
 ``python -m tools.bpf_stack`` prints each program's deepest chain, and exits 1 if a chain is over
-the limit. It reads the object files, so it also counts code that the verifier would prune.
+the limit. It reads the object files, so it also counts code that the verifier would prune. It
+also exits 1 if a program uses more maps or functions than Linux 6.1 allows.
 """
 
 import re
@@ -22,6 +23,8 @@ from cilia.datapath.objects import OBJECTS_DIR
 LIMIT: Final = 384
 ALIGNMENT: Final = 32
 FRAMES: Final = 6
+MAX_MAPS: Final = 64
+MAX_FUNCTIONS: Final = 256
 SUBPROGRAMS: Final = ".text"
 """The ELF section of subprograms."""
 INSTRUCTION_BYTES: Final = 8
@@ -35,6 +38,9 @@ _CALL: Final = re.compile(r"^ +(\d+):\t85 10 .*\tcall (-?\w+)(?:\n.*R_BPF_64_32\
 """Matches a BPF-to-BPF call: its instruction index, offset and relocation symbol."""
 _CALLBACK: Final = re.compile(r"\tr\d = (\w+) ll\n.*R_BPF_64_64\s+\.text$", re.MULTILINE)
 """Address of a function that a helper such as bpf_loop() calls, in bytes."""
+_LOAD: Final = re.compile(r"R_BPF_64_64\s+(\S+)")
+_DATA: Final = re.compile(r" (\.(?:maps|rodata|data|bss)\S*)\t\w+ (\S+)$", re.MULTILINE)
+"""Matches a map or variable in the symbol table: its section and its name."""
 
 Place = tuple[str, int]
 """Section, and number of an instruction in it."""
@@ -47,6 +53,8 @@ class Function:
     name: str
     stack_bytes: int
     callees: frozenset[Place]
+    symbols: frozenset[str]
+    """Maps, variables and sections whose address it loads."""
 
 
 Chain = tuple[Function, ...]
@@ -68,11 +76,26 @@ def deepest_chains(file: Path, by: Callable[[Chain], int] = depth) -> list[Chain
     return [deepest(function) for (section, _), function in functions.items() if section != SUBPROGRAMS]
 
 
+def count_faults(file: Path) -> Iterator[str]:
+    """Describe each program with too many maps or functions. A section of variables is one map."""
+    listing = subprocess.run(["llvm-objdump", "-drt", str(file)], capture_output=True, text=True, check=True).stdout
+    functions = _functions(listing)
+    map_of = {name: name if section == ".maps" else section for section, name in _DATA.findall(listing)}
+    for start in (place for place in functions if place[0] != SUBPROGRAMS):
+        reached = [start]
+        for place in reached:
+            reached.extend(functions[place].callees.difference(reached))
+        maps = {map_of[name] for place in reached for name in functions[place].symbols & map_of.keys()}
+        for kind, count, limit in (("maps", len(maps), MAX_MAPS), ("functions", len(reached), MAX_FUNCTIONS)):
+            if count > limit:
+                yield f"{count} of {limit} {kind}, too many: {functions[start].name}"
+
+
 def _functions(listing: str) -> Mapping[Place, Function]:
     bodies = {name: (place, code) for place, name, code in _bodies(listing)}
     symbols = {SUBPROGRAMS: 0} | {name: start for name, ((_, start), _) in bodies.items()}
     return {
-        place: Function(name, _stack_bytes(code), frozenset(_callees(code, symbols)))
+        place: Function(name, _stack_bytes(code), frozenset(_callees(code, symbols)), frozenset(_LOAD.findall(code)))
         for name, (place, code) in bodies.items()
     }
 
@@ -108,7 +131,10 @@ def main() -> int:
     long = [chain for file in files for chain in deepest_chains(file, len) if len(chain) > FRAMES]
     for chain in long:
         print(f"{len(chain)} of {FRAMES} frames, too many: {' > '.join(each.name for each in chain)}")
-    return int(bool(long) or any(depth(chain) > LIMIT for chain in chains))
+    faults = [fault for file in files for fault in count_faults(file)]
+    for fault in faults:
+        print(fault)
+    return int(bool(long or faults) or any(depth(chain) > LIMIT for chain in chains))
 
 
 if __name__ == "__main__":

@@ -46,7 +46,7 @@ struct table_header {
 struct table_hand {
 	__u64 spare; /* bits of bitmap word `word` whose slots are reserved and still unused */
 	__u32 word;
-	__u32 pad;
+	__s32 uncounted; /* flows that the CPU has not yet added to cilia_flow_account */
 };
 
 _Static_assert(sizeof(struct table_line) == 64, "table_line");

@@ -689,6 +689,7 @@ class TableHandOffset(IntEnum):
 
     SPARE = 0
     WORD = 8
+    UNCOUNTED = 12
 
 
 class TableHeaderOffset(IntEnum):

@@ -3308,7 +3308,7 @@ class SourceRangeKey(NamedTuple):
 SOURCE_RANGE_KEY: Final = Codec("struct source_range_key", 32, SourceRangeKey.pack, SourceRangeKey.unpack)
 
 
-TABLE_HAND_FORMAT = Struct("=QI4x")
+TABLE_HAND_FORMAT = Struct("=QIi")
 
 
 class TableHand(NamedTuple):
@@ -3316,14 +3316,15 @@ class TableHand(NamedTuple):
 
     spare: int  # __u64
     word: int  # __u32
+    uncounted: int  # __s32
 
     def pack(self) -> bytes:
-        return TABLE_HAND_FORMAT.pack(self.spare, self.word)
+        return TABLE_HAND_FORMAT.pack(self.spare, self.word, self.uncounted)
 
     @classmethod
     def of(cls, v: tuple[Any, ...]) -> Self:
         """Build from the values of the flat format."""
-        return tuple.__new__(cls, [v[0], v[1]])
+        return tuple.__new__(cls, [v[0], v[1], v[2]])
 
     @classmethod
     def unpack(cls, data: Buffer) -> Self:

@@ -16,6 +16,7 @@
 #include "lib/base/likely.h"
 #include "lib/base/packet.h"
 #include "lib/table/search.h"
+#include "lib/table/slots.h"
 #include "lib/table/store.h"
 #include "maps/conntrack.h"
 #include "maps/quota.h"
@@ -25,14 +26,6 @@
  * The agent reserves more slots than that for each CPU. Small tables are counted exactly. */
 #define MAX_FLOW_BATCH       32
 #define SLOTS_PER_BATCH_FLOW 4096
-
-/* Flows that a CPU has created and not yet added to cilia_flow_account; index: 0 IPv4, 1 IPv6. */
-struct {
-	__uint(type, BPF_MAP_TYPE_PERCPU_ARRAY);
-	__uint(max_entries, 2);
-	__type(key, __u32);
-	__type(value, __s32);
-} cilia_flow_batch SEC(".maps");
 
 static __always_inline struct flow_account *flow_account(void)
 {
@@ -82,19 +75,19 @@ static __always_inline bool uses_quota(const struct flow_account *account,
 static __always_inline void count_created(struct flow_account *account, struct flow_share *share,
 					  __u32 ipv6, int flows)
 {
-	__u32 index = ipv6, batch = account->capacity[ipv6] / SLOTS_PER_BATCH_FLOW;
-	__s32 *pending = bpf_map_lookup_elem(&cilia_flow_batch, &index);
+	__u32 batch = account->capacity[ipv6] / SLOTS_PER_BATCH_FLOW;
+	struct table_hand *hand = cpu_slots(ipv6 ? 6 : 4);
 
 	__sync_fetch_and_add(&share->created, flows);
-	if (!pending)
+	if (!hand)
 		return;
 	if (batch > MAX_FLOW_BATCH)
 		batch = MAX_FLOW_BATCH;
-	*pending += flows;
-	if ((__u32)(*pending < 0 ? -*pending : *pending) < batch)
+	hand->uncounted += flows;
+	if ((__u32)(hand->uncounted < 0 ? -hand->uncounted : hand->uncounted) < batch)
 		return;
-	__sync_fetch_and_add(&account->created[ipv6], *pending);
-	*pending = 0;
+	__sync_fetch_and_add(&account->created[ipv6], hand->uncounted);
+	hand->uncounted = 0;
 }
 
 /* Set the quota owner of a new flow: the initiator if it is local, otherwise the responder.

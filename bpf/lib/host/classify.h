@@ -7,13 +7,12 @@
 #include <stdbool.h>
 #include <bpf/bpf_helpers.h>
 
+#include "lib/emit/pmtu.h"
 #include "lib/host/evaluate.h"
 #include "lib/host/fast.h"
 #include "lib/host/parse.h"
 #include "lib/host/proxy.h"
 #include "lib/host/sockets.h"
-
-#define ICMP_CODE_TOO_BIG 4
 
 /* A result that is neither a TC action nor a drop reason: the packet's flow must be evaluated. */
 #define HOST_EVALUATE 0x100
@@ -79,7 +78,7 @@ __noinline bool is_related_error(struct __sk_buff *ctx, struct host_context *hos
 	return quoted->protocol == IPPROTO_TCP &&
 	       (error->family == 6 ? error->icmp_type == ICMP6_PACKET_TOO_BIG
 				   : error->icmp_type == ICMP_DEST_UNREACH &&
-					 error->icmp_code == ICMP_CODE_TOO_BIG);
+					 error->icmp_code == ICMP_FRAGMENTATION);
 }
 
 /* Record a forwarded packet that leaves with the host's address, so that its replies pass. */

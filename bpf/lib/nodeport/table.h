@@ -34,19 +34,13 @@ struct clock_batch {
 	__u32 left;
 };
 
-struct {
-	__uint(type, BPF_MAP_TYPE_PERCPU_ARRAY);
-	__uint(max_entries, 1);
-	__type(key, __u32);
-	__type(value, struct clock_batch);
-} cilia_clock_batch SEC(".maps");
-
 /* State of one packet of an external flow. */
 struct nodeport_context {
 	struct nat_key key;         /* the packet's tuple */
 	struct nat_key ends;        /* the tuple that it is translated to, or a key that is tried */
 	struct external_flow fresh; /* a flow under construction */
 	struct lb_selection selection;
+	struct clock_batch batch; /* kept from one packet of this CPU to the next */
 } __attribute__((aligned(8)));
 
 static __always_inline bool is_relayed(const struct external_flow *flow)
@@ -118,17 +112,16 @@ static __always_inline struct external_flow *flow_with_key(const struct nat_key 
 /* Advance the clock hand, and give its position to `fresh` as its number, unless a verified flow
  * has that number. Returns true if the search can end, because the number is free or of low
  * priority. */
-__noinline bool advance_clock_hand(struct external_flow *fresh)
+__noinline bool advance_clock_hand(struct external_flow *fresh, struct clock_batch *batch)
 {
-	__u32 zero = 0, number, size = external_flows / FLOWS_PER_BATCH_NUMBER;
-	struct clock_batch *batch = bpf_map_lookup_elem(&cilia_clock_batch, &zero);
+	__u32 number, size = external_flows / FLOWS_PER_BATCH_NUMBER;
 	const struct external_flow *flow;
 	enum eviction_priority priority;
 	__u64 *hand = clock_hand();
 
 	if (!fresh || !hand || !batch)
 		return false;
-	if (!batch->left) {
+	if (!batch->left || !*hand) { /* a hand of 0 means that there are no flows */
 		batch->left = size > MAX_CLOCK_BATCH ? MAX_CLOCK_BATCH : size ?: 1;
 		batch->next = __sync_fetch_and_add(hand, batch->left) % external_flows;
 	}
@@ -170,7 +163,7 @@ static __always_inline int insert_external(struct nodeport_context *np)
 
 	flow->number = external_flows;
 	for (int i = 0; i < CLOCK_STEPS; i++)
-		if (advance_clock_hand(flow))
+		if (advance_clock_hand(flow, &np->batch))
 			break;
 	if (flow->number == external_flows)
 		return -DROP_CT_CREATE;

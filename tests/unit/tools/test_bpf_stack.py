@@ -55,3 +55,15 @@ def test_bpf_stack_check_fails_on_call_chain_with_too_many_frames(
     monkeypatch.setattr(bpf_stack, "OBJECTS_DIR", tmp_path)
     assert bpf_stack.main() == status
     assert ("too many" in capsys.readouterr().out) == bool(status)
+
+
+@pytest.mark.parametrize(("maps", "faults"), [(63, []), (64, ["65 of 64 maps, too many: entry"])])
+def test_bpf_map_count_includes_callees_and_variables(tmp_path: Path, maps: int, faults: list[str]) -> None:
+    lines = ["static long (*const use)(void *) = (void *)1; const volatile int a = 0, b = 0;"]
+    lines += [f'struct {{ int *key; }} m{n} __attribute__((section(".maps")));' for n in range(maps)]
+    uses = " + ".join(f"use(&m{n})" for n in range(maps))
+    lines.append(f"__attribute__((noinline)) int callee(void) {{ return {uses}; }}")
+    lines.append('__attribute__((section("tc"))) int entry(void) { return callee() + a + b; }')
+    (tmp_path / "maps.c").write_text("\n".join(lines))
+    compile_bpf(tmp_path / "maps.c", tmp_path / "maps.o")
+    assert list(bpf_stack.count_faults(tmp_path / "maps.o")) == faults
