@@ -6,6 +6,7 @@ and lets only one of the parallel workers compile each test module.
 
 import fcntl
 import gc
+import logging
 import os
 from contextlib import ExitStack
 
@@ -15,6 +16,15 @@ from hypothesis import HealthCheck, settings
 settings.register_profile("untimed", settings.default, deadline=None, suppress_health_check=[HealthCheck.too_slow])
 settings.load_profile("untimed")
 os.environ["LANGUAGE"] = "C"  # or argparse searches the disk for a translation of each of its texts
+
+
+@pytest.fixture(autouse=True)
+def remove_log_handlers():
+    """Remove the handlers that a test's ``main()`` installs, whose captured stream is closed."""
+    before = set(logging.root.handlers)
+    yield
+    for handler in set(logging.root.handlers) - before:
+        logging.root.removeHandler(handler)
 
 
 @pytest.hookimpl(wrapper=True)

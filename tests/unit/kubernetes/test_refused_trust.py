@@ -9,7 +9,7 @@ from services.kubernetes.imports.subsystem import Imports
 
 def warnings_for(problem, *keys):
     parts = SimpleNamespace(refusals=dict.fromkeys(keys, Refusal("{}", problem, is_final=False)))
-    return Imports.warnings.fget(SimpleNamespace(_parts=parts))
+    return Imports.warnings.fget(SimpleNamespace(_parts=parts, sources=SimpleNamespace(warnings=())))
 
 
 def test_refused_backend_tls_policy_is_a_warning_but_a_refused_route_is_not():
