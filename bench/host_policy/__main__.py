@@ -8,7 +8,6 @@ import sys
 
 from bench.host_policy.tiers import ROUNDS as TIER_ROUNDS
 from bench.host_policy.tiers import measure_tiers
-
 from bench.host_policy.traffic import ROUNDS, measure_traffic
 from bench.parts import Parts, measure_parts
 from laboratory.rounds import Rounds

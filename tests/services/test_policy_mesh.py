@@ -1,6 +1,5 @@
 """Tests the policy component with remote clusters' state in a real etcd."""
 
-
 from contextlib import suppress
 
 import msgspec

@@ -1,6 +1,7 @@
 """Stops a policy change that would cut the traffic of nodes, unless ``--force`` is given."""
 
 import argparse
+from collections.abc import Sequence
 from typing import Final, TypeVar
 
 from msgspec.structs import replace
@@ -58,12 +59,8 @@ async def check_hosts(arguments: argparse.Namespace, session: Session, request: 
         if not (arguments.force or is_dry):
             raise
         cuts = HostCuts(len(hosts))
-    for title, lines in {"open connections": cuts.connections, "recorded flows": cuts.flows}.items():
-        if lines:
-            warn(f"the change cuts these {title} of nodes:")
-            more = [f"and {len(lines) - MAX_LISTED:,} more"] if len(lines) > MAX_LISTED else []
-            for line in (*lines[:MAX_LISTED], *more):
-                inform(f"  {line}")
+    _print_cuts("open connections", cuts.connections)
+    _print_cuts("recorded flows", cuts.flows)
     if (cuts.connections or cuts.flows) and not (arguments.force or is_dry):
         raise CutsHostTraffic
     if arguments.confirm and not cuts.nodes:
@@ -71,6 +68,15 @@ async def check_hosts(arguments: argparse.Namespace, session: Session, request: 
     elif (arguments.confirm or cuts.is_manual) and not is_dry:
         inform("check that you can still log in to the nodes, then run 'cilia policy confirm', or they will roll back")
     return replace(request, needs_confirmation=arguments.confirm)
+
+
+def _print_cuts(title: str, lines: Sequence[str]) -> None:
+    if lines:
+        warn(f"the change cuts these {title} of nodes:")
+    for line in lines[:MAX_LISTED]:
+        inform(f"  {line}")
+    if len(lines) > MAX_LISTED:
+        inform(f"  and {len(lines) - MAX_LISTED:,} more")
 
 
 def _may_concern_nodes(request: Change) -> bool:
