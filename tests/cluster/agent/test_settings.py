@@ -20,6 +20,8 @@ async def test_flow_event_settings_change_without_packet_loss(node: Node) -> Non
                 await traces.readline()
         changed = await node.call("settings-set", changes={"trace_seconds": "0.1", "event_limit": "1000"})
         assert {"trace_seconds", "event_limit"} <= {each["name"] for each in changed["settings"] if each["source"]}
+        later = ping(web, db, "-c30", "-i0.01", "-W1")  # loading the programs can outlast the first
+        assert await asyncio.to_thread(answered, later) == 30
         async with asyncio.timeout(30):
             assert await traces.readline()
     assert await asyncio.to_thread(answered, process) == 400
