@@ -62,7 +62,12 @@ def _replace_defaults() -> None:
     def fresh(value: Any) -> Any:
         return replaced.get(value, value) if type(value) is type(time.time) else value
 
-    for function in gc.get_objects():
+    was_frozen = gc.get_freeze_count()
+    gc.unfreeze()  # get_objects() omits frozen objects
+    objects = gc.get_objects()
+    if was_frozen:
+        gc.freeze()
+    for function in objects:
         if type(function) is not FunctionType:
             continue
         if function.__defaults__:
