@@ -230,7 +230,7 @@ SUITES: Final = _with_paths(
         8,
         missing_data=check_releases,
     ),
-    Suite("simulation", "200 random histories with faults, in memory", "python -m bench.simulation --quick", 9),
+    Suite("simulation", "200 random histories with faults, in memory", "python -m bench.simulation --quick", 14),
     Suite("fuzz", "random packets against a model of the data plane", "python -m tests.bpf.fuzz --services", 1),
     Suite(
         "agreement",
