@@ -68,7 +68,8 @@ def describe_special(first: Address, last: Address) -> str:
 
 def read_network(at: Field) -> str:
     """Read a source range as a CIDR. Surrounding spaces are allowed, as in Kubernetes."""
-    network = read_prefix(Field(at.document, at.path, at.text().strip()), bare=False)
-    if isinstance(first := network.network_address, IPv6Address) and first.ipv4_mapped:
+    text = at.text().strip()
+    network = read_prefix(Field(at.document, at.path, text), bare=False)
+    if network.version != ip_network(text, strict=False).version:
         at.refuse("is IPv4-mapped; write it as IPv4")
     return str(network)
