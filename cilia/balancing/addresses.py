@@ -7,7 +7,7 @@ import re
 from ipaddress import IPv4Address, IPv6Address, ip_address, ip_network
 from typing import Final
 
-from cilia.policy.language.addresses import read_prefix
+from cilia.policy.language.addresses import read_literal_prefix
 from cilia.policy.language.documents import Field
 
 Address = IPv4Address | IPv6Address
@@ -68,8 +68,7 @@ def describe_special(first: Address, last: Address) -> str:
 
 def read_network(at: Field) -> str:
     """Read a source range as a CIDR. Surrounding spaces are allowed, as in Kubernetes."""
-    text = at.text().strip()
-    network = read_prefix(Field(at.document, at.path, text), bare=False)
-    if network.version != ip_network(text, strict=False).version:
+    network = read_literal_prefix(Field(at.document, at.path, at.text().strip()), bare=False)
+    if isinstance(first := network.network_address, IPv6Address) and first.ipv4_mapped:
         at.refuse("is IPv4-mapped; write it as IPv4")
     return str(network)

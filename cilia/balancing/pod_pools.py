@@ -9,7 +9,7 @@ from cilia.balancing.addresses import describe_special, read_address
 from cilia.balancing.fields import limit, read_labels, read_selector_text, read_spec
 from cilia.contracts.pod_pools import PodPoolSpec
 from cilia.contracts.tables import Pool
-from cilia.policy.language.addresses import read_prefix
+from cilia.policy.language.addresses import read_literal_prefix
 from cilia.policy.language.documents import Field, Mapping
 from cilia.policy.language.formats import Format
 from cilia.policy.language.schemas.blocks import BOOLEAN, Schema, integer, items, mapping
@@ -72,7 +72,7 @@ def _read_family(at: Field, version: int) -> Pool:
 
 
 def _read_network(at: Field, version: int) -> Network:
-    network = read_prefix(at, bare=False)
+    network = read_literal_prefix(at, bare=False)
     if network.version != version:
         at.refuse(f"must be an IPv{version} CIDR")
     if network.prefixlen > MASK_LENGTH_LIMITS[version]:
@@ -84,7 +84,7 @@ def _read_network(at: Field, version: int) -> Network:
 
 def _read_reserved(entry: Mapping, networks: Sequence[Network]) -> Iterator[str]:
     cidr = entry.only("cidr", "reservedRanges").require("cidr")
-    if (network := read_prefix(cidr, bare=False)) not in networks:
+    if (network := read_literal_prefix(cidr, bare=False)) not in networks:
         cidr.refuse("must be one of the pool's cidrs")
     limit(entry, "reservedRanges", MAX_RESERVED)
     for each in entry.each("reservedRanges", Field.mapping):

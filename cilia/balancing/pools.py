@@ -8,7 +8,7 @@ from cilia.balancing.addresses import Address, read_address, refuse_special
 from cilia.balancing.annotations import read_annotations
 from cilia.balancing.fields import limit, read_selector_text
 from cilia.contracts.service_objects import PoolSpec
-from cilia.policy.language.addresses import read_prefix
+from cilia.policy.language.addresses import read_literal_prefix
 from cilia.policy.language.documents import Field, Mapping
 from cilia.policy.language.formats import Format
 from cilia.policy.language.schemas.blocks import ANYTHING, BOOLEAN, column, exactly_one, having, items, mapping, none_of
@@ -54,7 +54,7 @@ def _read_block(at: Field, has_ends: bool) -> tuple[Address, Address]:
     if ("cidr" in body) == ("start" in body or "stop" in body):
         at.refuse("needs either cidr, or start and stop")
     if (cidr := body.get("cidr")) is not None:
-        network = read_prefix(cidr, bare=False)
+        network = read_literal_prefix(cidr, bare=False)
         refuse_special(cidr, network[0], network[-1])
         return (network[0], network[-1]) if has_ends or network.num_addresses <= 2 else (network[1], network[-2])
     start = body.require("start")

@@ -31,6 +31,11 @@ _PREFIX_LENGTH: Final = re.compile(r"[0-9]{1,3}")
 
 
 def read_prefix(at: Field, *, bare: bool = True) -> Prefix:
+    """Read a policy's prefix. An IPv4-mapped one becomes IPv4, as in the ipcache."""
+    return unmap(read_literal_prefix(at, bare=bare))
+
+
+def read_literal_prefix(at: Field, *, bare: bool = True) -> Prefix:
     """Read ``address/length``, and clear the host bits.
 
     Args:
@@ -44,7 +49,7 @@ def read_prefix(at: Field, *, bare: bool = True) -> Prefix:
         at.refuse("must be a CIDR, such as 10.0.0.0/8")
     try:
         ip_address(address)
-        return unmap(ip_network(text, strict=False))
+        return ip_network(text, strict=False)
     except ValueError:
         at.refuse("must be a CIDR, such as 10.0.0.0/8")
 
@@ -109,7 +114,7 @@ def _read_excepts(at: Field | None, cidr: Prefix) -> tuple[Prefix, ...]:
     holes = []
     for item in at.items() if at is not None else ():
         hole = read_prefix(item, bare=False)
-        if hole.version != cidr.version and within(ip_network(item.text(), strict=False), cidr):
+        if hole.version != cidr.version and within(read_literal_prefix(item), cidr):
             continue  # IPv4-mapped, and an IPv6 prefix matches no IPv4 address anyway
         if not within(hole, cidr):
             item.refuse(f"must be within {cidr}")
