@@ -98,17 +98,25 @@ figures: ## print code metrics, such as size and duplication (BASE=REV compares 
 	@$(PYTHON) -m tools.figures $(if $(BASE),--base $(BASE))
 
 check: setup ## check style, types, layers, generated files, compatibility and verifier complexity
+	@$(MAKE) --no-print-directory --keep-going --jobs 2 --output-sync check-source check-generated check-bpf
+
+.PHONY: check-source check-generated check-bpf
+check-source:
 	.venv/bin/ruff check $(SOURCES)
 	.venv/bin/ruff format --check $(SOURCES)
 	.venv/bin/mypy
 	.venv/bin/lint-imports
 	$(PYTHON) tools/build.py --npm check
+
+check-bpf:
 	$(PYTHON) -m tools.bpf_access
 	$(PYTHON) -m tools.bpf_layers
 	$(PYTHON) -m tools.bpf_stack
 	clang-format --dry-run -Werror $(C_SOURCES)
 	$(PYTHON) -m tools.abi --check
 	$(PYTHON) -m tools.complexity --check
+
+check-generated:
 	$(PYTHON) -m tools.figures --check
 	$(PYTHON) -m tools.suites --check
 	$(PYTHON) -m tools.interface

@@ -148,6 +148,7 @@ POOLS = [
     (pool("{start: 192.0.2.9, stop: 192.0.2.1}"), "stop: '192.0.2.1': must not be less"),
     (pool("{start: 192.0.2.9, stop: 'fd00::1'}"), "stop: 'fd00::1': must have the same IP family"),
     (pool("{start: 126.0.0.1, stop: 128.0.0.1}"), "cannot use loopback"),
+    (pool("{cidr: '::ffff:192.0.2.0/120'}"), "/120': Services cannot use IPv4-mapped"),
     (pool("{cidr: '::/0'}"), "'::/0': Services cannot use unspecified"),
     (pool("{start: 192.0.2.255}, {cidr: 192.0.2.0/24}"), "blocks[0]: overlaps blocks[1] at 192.0.2.255"),
     (pool(spec="allowFirstLastIPs: Never"), "allowFirstLastIPs: 'Never'"),
