@@ -21,34 +21,31 @@ from collections.abc import Awaitable, Callable, Iterable, Mapping
 from contextlib import AbstractContextManager, nullcontext, suppress
 from dataclasses import dataclass
 from itertools import filterfalse
-from socket import IPPROTO_TCP
 from typing import Final
-
-from msgspec.structs import replace
 
 from cilia.concurrency.notify import AsyncSignal, Broadcast, Signal, Wakeup, finishes_within
 from cilia.contracts.agent import RuleNeeds
 from cilia.contracts.host_policy import is_host_version
 from cilia.contracts.ids import Identity, Revision
 from cilia.contracts.shared_sets import is_shared_set
-from cilia.contracts.tables import DNS_PROTOCOLS, NETWORK_MARK, PolicyEntry, PolicyKey, SubjectKey
+from cilia.contracts.tables import PolicyEntry, PolicyKey, SubjectKey
 from cilia.diagnostics.metrics import counter
 from cilia.diagnostics.telemetry import span
 from cilia.table.subscriber import TableSubscriber
-from services.agent.errors import NetworksNotIsolated, NoPolicySlot, PolicyDoesNotFit
+from services.agent.errors import NoPolicySlot
 from services.agent.security.policy.automata import Automata
-from services.agent.security.policy.automaton_maps import automaton_id, automaton_of, entry_for
-from services.agent.security.policy.cleanup import Cleanups
+from services.agent.security.policy.automaton_maps import automaton_of
+from services.agent.security.policy.contents import SlotContents, SynchronizeRcu
 from services.agent.security.policy.delays import PolicyDelays
-from services.agent.security.policy.instructions import UNREALISED, PutEntries, RealisedPolicy, name_rule_entries
+from services.agent.security.policy.instructions import UNREALISED, name_rule_entries
 from services.agent.security.policy.maps import PolicyMaps
-from services.agent.security.policy.peers import PeerAddresses, distinguished_peers
+from services.agent.security.policy.next_policies import NextPolicies, is_for_pods
+from services.agent.security.policy.peers import PeerAddresses
 from services.agent.security.policy.pending import PendingGroups
-from services.agent.security.policy.plan import Plan, SlotChange, inherit_entries, plan, plan_release
-from services.agent.security.policy.proxied import NoProxy, ProxyRules, Redirects
+from services.agent.security.policy.plan import Plan, SlotChange, plan, plan_release
+from services.agent.security.policy.proxied import NoProxy, ProxyRules
 from services.agent.security.policy.refusals import Refusal, Refusals
 from services.agent.security.policy.shared_sets import SharedSets
-from services.agent.security.policy.slots import Slots
 
 SHARD_WAIT_SECONDS: Final = 0.2
 """How long to wait for a shard before checking that its identity is still needed."""
@@ -57,12 +54,6 @@ RESERVE: Final = 1 / 8
 
 Acknowledge = Callable[[Mapping[Identity, Revision]], Awaitable[None]]
 """Publishes the policy sequences that are now enforced."""
-SynchronizeRcu = Callable[[], Awaitable[None]]
-"""Function that waits for a grace period, without blocking the loop."""
-
-
-def _is_for_pods(subject: Identity) -> bool:
-    return not (is_shared_set(subject) or is_host_version(subject))
 
 
 @dataclass(slots=True)
@@ -74,10 +65,8 @@ class PolicyCounters:
     refused: int = counter("identities whose policy did not fit in the BPF maps")
 
 
-class PolicyReconciler:
+class PolicyReconciler(SlotContents):
     """Programs the policy of the local identities into the kernel. The supervisor runs ``run``."""
-
-    _peers: PeerAddresses
 
     def __init__(
         self,
@@ -88,29 +77,17 @@ class PolicyReconciler:
         acknowledge: Acknowledge,
         synchronize_rcu: SynchronizeRcu,
     ) -> None:
-        self._maps = maps
+        super().__init__(maps, automata, synchronize_rcu)
         self._resolved = resolved
-        self._automata = automata
         self._acknowledge = acknowledge
         self._synchronize_rcu = synchronize_rcu
-        self.cleanups = Cleanups(maps, synchronize_rcu)
-        left = maps.read()
-        self._slot_policies: dict[int, RealisedPolicy] = {slot: found.realised for slot, found in left.items()}
-        taken = {found.identity: slot for slot, found in left.items() if found.identity}
-        self._slots = Slots(maps.slots, taken)
-        self._entries = sum(len(realised.entries) + len(realised.leftover) for realised in self._slot_policies.values())
         self._wanted: set[Identity] = set()
-        self._isolated: set[Identity] = set()
         self._sets = SharedSets(self._slots, self._slot_policies)
-        self._stale: set[Identity] = set()
-        """Subjects whose flows must be evaluated again, because a shared set has changed."""
         self._pending = PendingGroups()
-        self._pending.add(taken)
+        self._pending.add(self.slot_identities().values())
         self._causes: dict[Identity, str] = {}
         self._prepared_history = -1
         """The history of etcd for whose policy the ipcache has been prepared."""
-        self._announced: dict[Identity, int] = {}
-        """Sequence of the policy whose peers are announced, by subject."""
         self._wakeup = Wakeup()
         self._progress = Broadcast()
         self.realised: dict[Identity, Revision] = {}
@@ -119,13 +96,12 @@ class PolicyReconciler:
         self.locks_down = False
         """Deny all traffic of a refused identity, instead of keeping its older policy."""
         self.proxy: ProxyRules = NoProxy()
+        self._next = NextPolicies(resolved, self, automata=automata, sets=self._sets, proxy=lambda: self.proxy)
         self.unconfirmed: set[Identity] = set()
         """Identities whose policy is in the kernel, but not yet in Envoy."""
         self.obstacle_finders: list[Callable[[RuleNeeds], Awaitable[dict[Identity, str]]]] = []
         self.counters = PolicyCounters()
         self.delays = PolicyDelays()
-        self.dns_rules_changed = Signal[[]]()
-        """Emitted after a policy with rules about names has been activated or replaced."""
         self.before_history = AsyncSignal[int]()
         """Awaited before the first policy of a history of etcd."""
         self.before_activation = Signal[list[SlotChange]]()
@@ -135,27 +111,12 @@ class PolicyReconciler:
     @property
     def wanted(self) -> int:
         """Number of local identities."""
-        return sum(map(_is_for_pods, self._wanted))
-
-    @property
-    def capacity(self) -> int:
-        """Number of entries that cilia_policy holds at most."""
-        return self._maps.capacity
-
-    @property
-    def entries(self) -> int:
-        """Number of entries in cilia_policy."""
-        return self._entries
-
-    @property
-    def slots_in_use(self) -> int:
-        """Number of slots of cilia_policy_slots that are in use."""
-        return len(self._slots.items())
+        return sum(map(is_for_pods, self._wanted))
 
     @property
     def locked_down(self) -> list[Identity]:
         """Identities whose traffic is all denied, because their policy does not fit."""
-        return [each for each in self.refused if _is_for_pods(each) and not self.is_enforced(each)]
+        return [each for each in self.refused if is_for_pods(each) and not self.is_enforced(each)]
 
     def ensure(self, identity: Identity) -> int:
         """Return the identity's slot, and start maintaining its policy.
@@ -173,8 +134,8 @@ class PolicyReconciler:
 
     def set_isolation(self, identity: Identity, *, is_required: bool) -> None:
         """Set whether an identity is locked down unless its policy isolates Docker networks."""
-        if is_required != (identity in self._isolated):
-            self._isolated ^= {identity}
+        if is_required != (identity in self._next.isolated):
+            self._next.isolated ^= {identity}
             if identity in self._wanted:
                 self._enqueue([identity])
 
@@ -182,17 +143,13 @@ class PolicyReconciler:
         """Stop maintaining the policy of an identity that no longer has local endpoints."""
         if identity in self._wanted:
             self._wanted.discard(identity)
-            self._isolated.discard(identity)
+            self._next.isolated.discard(identity)
             self._resolved.drop_shard(str(identity))
             self._enqueue([identity])
 
-    def slot(self, identity: Identity) -> int:
-        """Return the identity's slot; 0 if it has none."""
-        return self._slots.get(identity)
-
     def is_enforced(self, identity: Identity) -> bool:
         """Return True if any revision of the identity's policy is enforced."""
-        realised = self._slot_policies.get(self._slots.get(identity), UNREALISED)
+        realised = self.policy_of(identity)
         return realised.version.revision > 0 and (identity in self.realised or bool(realised.version.shapes))
 
     def read(self, identity: Identity) -> dict[PolicyKey, PolicyEntry]:
@@ -206,12 +163,6 @@ class PolicyReconciler:
             elif key.is_proxied:
                 entries[key] = rows.get(SubjectKey(identity, key), each)
         return entries
-
-    def dns_ports(self, slot: int = 0) -> frozenset[int]:
-        """Return the TCP ports of the enforced DNS rules, in one slot or in all."""
-        policies = self._slot_policies
-        entries = name_rule_entries([policies.get(slot, UNREALISED)] if slot else policies.values())
-        return frozenset(key.port for key, _ in entries if key.protocol == DNS_PROTOCOLS[IPPROTO_TCP])
 
     async def wait_realised(self, identity: Identity, revision: Revision) -> None:
         """Wait until an identity's policy is enforced. The caller must set a timeout.
@@ -241,7 +192,7 @@ class PolicyReconciler:
     async def wait_for_host(self, revision: Revision) -> None:
         """Like :meth:`wait_revision`, but only for the host's versions and the shared sets."""
         if any(map(is_host_version, self._wanted)):
-            await self._wait_subjects(revision, set(filterfalse(_is_for_pods, self._wanted)))
+            await self._wait_subjects(revision, set(filterfalse(is_for_pods, self._wanted)))
 
     async def _wait_subjects(self, revision: Revision, subjects: set[Identity]) -> None:
         for identity in tuple(subjects):
@@ -254,19 +205,6 @@ class PolicyReconciler:
         while self._pending.contains_any(waited & self._wanted):
             await self._progress.wait()
 
-    def inherit_verdicts(self, heirs: Mapping[Identity, Identity]) -> None:
-        """Copy verdicts to new identities in all slots, before any packet has those identities.
-
-        Args:
-            heirs: New identity -> the identity whose verdicts it inherits.
-        """
-        for slot, realised in self._slot_policies.items():
-            added = inherit_entries(realised.entries, heirs)
-            if added and len(added) <= self._maps.capacity - self._entries - self.cleanups.entries:
-                self._maps.execute([PutEntries(slot, realised.version.set, added)])
-                self._entries += len(added)
-                self._slot_policies[slot] = replace(realised, entries={**realised.entries, **added})
-
     def peers_known(self) -> None:
         """Wake the loop, because the ipcache has addresses that a policy may be waiting for."""
         self._wakeup.set()
@@ -275,18 +213,6 @@ class PolicyReconciler:
         """Note that Envoy has rules that policy may wait for."""
         self._enqueue(filter(self.proxy.is_confirmed, self.unconfirmed))
 
-    def slot_identities(self) -> dict[int, Identity]:
-        """Return the identity of each slot in use."""
-        return {slot: identity for identity, slot in self._slots.items()}
-
-    def slot_policies(self) -> dict[int, RealisedPolicy]:
-        """Return the policy that each slot ought to hold in the kernel."""
-        return dict(self._slot_policies)
-
-    def record_repair(self, slot: int, realised: RealisedPolicy) -> None:
-        """Record the policy of a slot after a repair, which does not change the entry count."""
-        self._slot_policies[slot] = realised
-
     # the loops
 
     async def watch(self) -> None:
@@ -294,7 +220,7 @@ class PolicyReconciler:
         async for changes in self._resolved.changes():
             self._causes.update((Identity(int(each.shard)), each.traceparent) for each in changes if each.traceparent)
             for identity in (Identity(int(each.shard)) for each in changes if each.upserts or each.removes):
-                self._announced.pop(identity, None)  # a late delta changes rows at a sequence that was assumed
+                self._next.request_again(identity)  # a late delta changes rows at a sequence that was assumed
                 if identity in self.realised:
                     self.delays.begin(identity)
             changed = [Identity(int(change.shard)) for change in changes]
@@ -308,7 +234,7 @@ class PolicyReconciler:
         Args:
             peers: Puts peers' addresses into the ipcache before their policy is activated.
         """
-        self._peers = peers
+        self._next.peers = peers
         await self._synchronize_rcu()  # a previous agent may have died before it waited
         self._ensure_sets(self._sets.needed())
         self._wakeup.set()
@@ -347,25 +273,10 @@ class PolicyReconciler:
         return is_prepared and self._slots.get(identity) not in self.cleanups.busy
 
     def _prepare(self, identity: Identity) -> bool:
-        """Request the addresses, automata and listeners of a policy; returns True if they exist."""
-        shard = str(identity)
-        sequence = self._resolved.sequence(shard)
-        if sequence and self._announced.get(identity) != sequence:
-            rows = self._resolved.rows(shard)
-            entries = [(key.key, entry) for key, entry in rows.items()]
-            if not rows and is_host_version(identity):  # it keeps its entries, and so its peers
-                entries = list(self._slot_policies.get(self.slot(identity), UNREALISED).entries.items())
-            special = [entry for entry in rows.values() if entry.names or entry.layer7]
-            self._peers.set_pending(identity, distinguished_peers(entries))
-            self._automata.want(identity, special)
-            self.proxy.set_pending(identity, dict(entries) if any(entry.layer7 for entry in special) else {})
-            self._sets.set_pending(identity, rows)
-            self._announced[identity] = sequence
+        """Request all that a policy depends on; returns True if it exists."""
+        self._next.request(identity)
         has_sets = self._ensure_sets(self._sets.pending_sets(identity))
-        if (redirects := self.proxy.redirects(identity)) is None:
-            return False
-        self._automata.add_compiled(identity, redirects.automata)
-        return has_sets and self._peers.are_programmed(identity) and self._automata.are_settled(identity)
+        return self._next.is_prepared(identity) and has_sets
 
     def _ensure_sets(self, numbers: Iterable[Identity]) -> bool:
         """Subscribe to shared sets; returns True if each is written or does not fit."""
@@ -394,15 +305,14 @@ class PolicyReconciler:
         sequences = {each: Revision(self._resolved.sequence(str(each))) for each in complete}
         if not sequences:
             return
-        free = self._maps.capacity - self._entries - self.cleanups.entries
-        refusals = {each: found for each in sequences if (found := self._find_refusal(each))}
-        changes = [self._build_change(each) for each in sequences if each not in refusals]
+        free = self._free_entries
+        refusals = {each: found for each in sequences if (found := self._next.find_refusal(each, self.refused))}
+        changes = [self._next.build_change(each) for each in sequences if each not in refusals]
         self.before_activation.emit(changes)
         steps = plan(
             changes, policy_epoch=self._maps.policy_epoch, free=free, reserve=int(self._maps.capacity * RESERVE)
         )
-        self._maps.execute(steps.visible)
-        self._record_applied(steps)
+        self._apply(steps)
         refused: list[Refusal] = [*refusals.values(), *steps.refused]
         if self.refused.record(sequences, refused):
             self._retry_refused()
@@ -410,11 +320,11 @@ class PolicyReconciler:
         for refusal in refused:
             del sequences[refusal.identity]
         news = self._take_acknowledgements(sequences)
-        self._stale -= sequences.keys()
+        self._next.stale -= sequences.keys()
         self._requeue_set_users(set(filter(is_shared_set, (each.identity for each in changes))), steps)
         self.realised.update(sequences)
         for identity in filterfalse(is_shared_set, sequences):
-            self._peers.mark_enforced(identity)
+            self._next.peers.mark_enforced(identity)
             self.proxy.mark_enforced(identity)
         self.counters.hand_overs += bool(steps.after)
         self.counters.identities += len(steps.after)
@@ -437,8 +347,7 @@ class PolicyReconciler:
             )
             return
         steps = plan_release(slot, self._slot_policies[slot])
-        self._maps.execute(steps.visible)
-        self._record_applied(steps)
+        self._apply(steps)
         self.realised.pop(identity, None)
         self.cleanups.add([slot], steps.cleanup, self._retry_refused)
 
@@ -447,8 +356,8 @@ class PolicyReconciler:
         if sets:
             self._wakeup.set()
         if changed := {each for each in sets if self._slots.get(each) in steps.after}:
-            self._stale.update(self._sets.restricting_subjects(changed))
-            for subject in self._stale:
+            self._next.stale.update(self._sets.restricting_subjects(changed))
+            for subject in self._next.stale:
                 self._enqueue([subject])
             self._retry_refused()
 
@@ -463,48 +372,6 @@ class PolicyReconciler:
                 news[identity] = sequence
         return news
 
-    def _redirects(self, identity: Identity) -> Redirects:
-        return self.proxy.redirects(identity) or Redirects()
-
-    def _find_refusal(self, identity: Identity) -> Refusal | None:
-        if identity in self._isolated:
-            rows = self._resolved.rows(str(identity))
-            if rows and SubjectKey(identity, NETWORK_MARK) not in rows:  # no rows deny everything
-                return NetworksNotIsolated(identity)
-        for number in self._sets.pending_sets(identity):
-            if not self._slots.get(number):
-                return NoPolicySlot(identity, self._maps.slots - 1)
-            if not self._sets.is_written(number):
-                return PolicyDoesNotFit(identity, len(self._resolved.rows(str(number))), self.capacity - self._entries)
-            if outdated := self.refused.caused_by_set(identity, number):
-                return outdated
-        return self._redirects(identity).refusal or self._automata.why_refused(identity)
-
-    def _build_change(self, identity: Identity) -> SlotChange:
-        slot = self._slots.get(identity)
-        desired = {
-            key.key: entry_for(automaton_id(row.names)) if row.names else row
-            for key, row in self._resolved.rows(str(identity)).items()
-            if not row.layer7
-        }
-        desired |= self._redirects(identity).entries
-        desired |= self._sets.locate(desired)
-        realised = self._slot_policies.get(slot, UNREALISED)
-        if not (desired or _is_for_pods(identity)):  # deleted, but it may still be enforced
-            return SlotChange(slot, identity, realised, realised.entries)
-        return SlotChange(slot, identity, realised, desired, identity in self._stale)
-
-    def _record_applied(self, steps: Plan) -> None:
-        has_names = False
-        for slot, realised in steps.after.items():
-            before = self._slot_policies.get(slot, UNREALISED)
-            self._entries += len(realised.entries) + len(realised.leftover) - len(before.entries) - len(before.leftover)
-            self._slot_policies[slot] = realised
-            has_names |= any(each.version.has_names or each.version.proxied for each in (before, realised))
-        if has_names:
-            self._automata.wake()
-            self.dns_rules_changed.emit()
-
     def _release_slot(self, identity: Identity) -> None:
         """Empty an identity's slot. The slot is freed once its entries have been deleted."""
         slot = self._slots.get(identity)
@@ -512,8 +379,7 @@ class PolicyReconciler:
             self._forget_peers(identity)
             return
         steps = plan_release(slot, self._slot_policies.get(slot, UNREALISED))
-        self._maps.execute(steps.visible)
-        self._record_applied(steps)
+        self._apply(steps)
         self.realised.pop(identity, None)
         self.delays.forget(identity)
         self.refused.pop(identity, None)
@@ -530,14 +396,8 @@ class PolicyReconciler:
         self._retry_refused()
 
     def _forget_peers(self, identity: Identity) -> None:
-        self._announced.pop(identity, None)
-        self._sets.set_pending(identity, {})
-        self._stale.discard(identity)
-        self._automata.want(identity, ())
-        self._peers.forget(identity)
         self.unconfirmed.discard(identity)
-        self.proxy.set_pending(identity, {})
-        self.proxy.mark_enforced(identity)
+        self._next.forget(identity)
 
     def _retry_refused(self) -> None:
         """Retry the policies that did not fit, because other entries may have been freed."""
