@@ -116,6 +116,8 @@ class StatusWriter:
             warnings["PartlyEnforced"] = conditions.describe_unenforced(finding.state.unenforced)
         elif self._inventory.pools and not found.is_foreign:  # otherwise a cloud controller assigns addresses
             warnings["NoAddress"] = self._addresses(key).pending
+        if kind_of(key) == ServiceSpec.kind:
+            warnings |= {each.reason: each.message for each in self._derived.get(key) or () if each.is_problem}
         # An Event cannot be taken back, so it waits if another object could still resolve it.
         delayed = ("Refused",) if refusal and not refusal.is_final else ("NoAddress", "IneffectiveRule")
         previous, resource = self._warned.pop(key, {}), self._sources.reflectors[kind_of(key)].resource

@@ -16,6 +16,7 @@ from cilia.label_filter import read_label_filter
 from cilia.net.spans import family_of
 from services.loadbalancer.tables.cache import Cache
 from services.loadbalancer.tables.derivation import FROZEN
+from services.loadbalancer.tables.dns_capture import capture_condition, capturing_addresses
 from services.loadbalancer.tables.members import remote_members, target_of
 from services.loadbalancer.tables.redirects import describe_unmatched
 
@@ -57,6 +58,8 @@ def _object_warnings(cache: Cache, draft: Draft, spec: ServiceSpec | SliceSpec) 
         return
     if service.pending:
         yield f"the Service is pending: {service.pending}"
+    if cache.tables.name_policies and (suspended := capturing_addresses(service, draft.pools.values())):
+        yield capture_condition(suspended).message
     choices = service.balancing
     if not choices.is_global and (choices.clusters or choices.cluster_affinity is not Affinity.NONE):
         yield f"the Service uses no remote-cluster backends, because it lacks the annotation {GLOBAL}: 'true'"

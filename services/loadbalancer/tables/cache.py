@@ -30,6 +30,7 @@ from cilia.contracts.tables import Node
 from cilia.gateway.inputs import GatewaySettings
 from cilia.kvstore import Event, Record
 from cilia.net.spans import Span, ip_to_int
+from cilia.policy.language.cluster_policy import KCNP
 from cilia.replica.unreadable import Unreadable
 from services.loadbalancer.advertising.derivation import AnnouncementTables
 from services.loadbalancer.gateways.derivation import GatewayTables
@@ -41,6 +42,7 @@ from services.loadbalancer.state.remotes import RemoteBackends, read_draining, r
 from services.loadbalancer.state.topology import NodeLocation, Topology
 from services.loadbalancer.tables.conditions import pod_pool_condition
 from services.loadbalancer.tables.derivation import ChangedRows, ServiceTables
+from services.loadbalancer.tables.dns_capture import has_domain_names
 from services.loadbalancer.tables.members import checked_address
 
 T = TypeVar("T")
@@ -72,6 +74,7 @@ class Cache:
             keys.endpoints: self._apply_pod,
             keys.identities: self._apply_identity,
             **dict.fromkeys(keys.object_prefixes("loadbalancer"), self._apply_object),
+            keys.policy(f"{KCNP}/"): self._apply_cluster_policy,
             keys.allocations: self._apply_allocation,
             keys.marks: self._apply_override,
             keys.head: self._apply_latest_change,
@@ -180,6 +183,14 @@ class Cache:
         if found is None:
             self.tables.conditions.set(key, None)
         if key.startswith(PoolSpec.kind):
+            for service in self.catalog.public:
+                self.tables.mark_dirty(service)
+
+    def _apply_cluster_policy(self, name: str, event: Event) -> None:
+        policies = self.tables.name_policies
+        had_any = bool(policies)
+        (policies.add if not event.removed and has_domain_names(event.record.value) else policies.discard)(name)
+        if had_any != bool(policies):
             for service in self.catalog.public:
                 self.tables.mark_dirty(service)
 

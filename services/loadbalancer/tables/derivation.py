@@ -27,6 +27,7 @@ from services.loadbalancer.state.topology import Topology
 from services.loadbalancer.tables.api_servers import lingering_slice
 from services.loadbalancer.tables.candidates import BackendCandidates
 from services.loadbalancer.tables.conditions import Conditions, ready_condition
+from services.loadbalancer.tables.dns_capture import capture_condition, capturing_addresses
 from services.loadbalancer.tables.members import Member, members_of, pod_members, remote_members
 from services.loadbalancer.tables.quota import RemoteBackendQuota
 from services.loadbalancer.tables.redirects import describe_unmatched, resolve_redirect
@@ -63,6 +64,7 @@ class ServiceTables:
         demand: Entries for local Services and backends. ``quota`` counts remote backends.
         left_out: For each Service, the number of remote backends that do not fit into the maps.
         suspended: For each suspended redirect policy's row, the new owner of its address.
+        name_policies: The ClusterNetworkPolicies with ``domainNames`` (:mod:`.dns_capture`).
     """
 
     def __init__(self, catalog: Catalog, pods: Pods, topology: Topology, remotes: RemoteBackends) -> None:
@@ -80,6 +82,7 @@ class ServiceTables:
         self.frozen: set[str] = set()
         self.suspects: dict[str, bool] = {}
         self.suspended: dict[str, str] = {}
+        self.name_policies: set[str] = set()
         self.placements: dict[str, Placement] = {}
         """The Services that the loadbalancer has made for gateways."""
         self.conditions = Conditions()
@@ -214,6 +217,7 @@ class ServiceTables:
             row = replace(
                 roster.service, has_backends=bool(self._derived[name]), announced_ips=self._announced(roster.service)
             )
+            row = self._without_dns_capture(name, row)
             if row.balancer_ips or row.external_ips:
                 labels, document = self._catalog.specs[name].labels, self._catalog.objects[key_of(name)].document
                 row = replace(row, labels=tuple(sorted(labels.items())), balancer_class=balancer_class_of(document))
@@ -226,6 +230,14 @@ class ServiceTables:
             assign(self.services, name, row)
             changed[name] = row
         assign(self.suspects, name, bool(self._catalog.marks[name]) or None)
+
+    def _without_dns_capture(self, name: str, row: Service) -> Service:
+        """Remove the suspended external IPs from a row, and update the Service's condition."""
+        found = capturing_addresses(row, self._catalog.pools.values()) if self.name_policies else []
+        self.conditions.set(key_of(name), capture_condition(found) if found else None)
+        if not found:
+            return row
+        return replace(row, external_ips=tuple(each for each in row.external_ips if each not in found))
 
     def _with_redirects(self, name: str, row: Service | None) -> Service | None:
         """Add its local redirect policies to a row, and update their conditions."""

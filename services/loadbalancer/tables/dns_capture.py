@@ -1,0 +1,45 @@
+"""Keeps Services from answering in place of a DNS server while a policy has ``domainNames``.
+
+An external IP captures the queries that the cluster's DNS forwards to that address. The author of
+the Service could then make an accepted name open any address. No I/O.
+"""
+
+from collections.abc import Collection
+
+from msgspec import DecodeError
+from msgspec.json import decode
+
+from cilia.allocation.catalog import BalancerPool, pool_with
+from cilia.contracts.announcements import Condition
+from cilia.contracts.services import Service
+from cilia.contracts.tables import PolicyObject
+from cilia.dns.resolv_conf import DNS_PORT
+from cilia.policy.stored.recovery import load_policy
+from services.loadbalancer.tables.conditions import ready_condition
+
+
+def has_domain_names(value: bytes) -> bool:
+    """Return True if a stored policy enforces ``domainNames``, or is damaged and may do so."""
+    if b"domainNames" not in value:
+        return False
+    try:
+        policy = load_policy(decode(value, type=PolicyObject)).policy
+    except (DecodeError, UnicodeError):
+        return True
+    return not policy.shadow and any(spec.has_domain_names for spec in policy.specs)
+
+
+def capturing_addresses(service: Service, pools: Collection[BalancerPool]) -> list[str]:
+    """Return the external IPs of a DNS Service that no administrator has put into a pool."""
+    if all(each.port != DNS_PORT for each in service.ports):
+        return []
+    return [each for each in service.external_ips if not pool_with(pools, each)]
+
+
+def capture_condition(addresses: Collection[str]) -> Condition:
+    """Return the condition of a Service whose external IPs are suspended."""
+    return ready_condition(
+        "AddressSuspended",
+        f"spec.externalIPs: {', '.join(addresses)}: not served while a ClusterNetworkPolicy has domainNames, "
+        f"because port {DNS_PORT} could capture DNS queries; remove that port, or use addresses of a LoadBalancer pool",
+    )
