@@ -48,7 +48,14 @@ from cilia.policy.engine.tier_entries import (
     nest,
     omit_implied,
 )
-from cilia.policy.engine.tiers import Step, TierResult, walk_tier
+from cilia.policy.engine.tiers import (
+    CONTROL_PLANE_POLICY,
+    Step,
+    TierResult,
+    can_lift_egress_denial,
+    protecting_step,
+    walk_tier,
+)
 
 _LEARN_ONLY: Final = PolicyEntry(deny=False, precedence=ALLOW, names=NO_NAMES)
 _StepAt = tuple[Match, Step]
@@ -85,6 +92,9 @@ class TierMerge:
         self.named = defaultdict[Selection | None, list[tuple[Step, Rule]]](list)
         for bound in specs:
             self._index_spec(bound)
+        for bound in key.specs:
+            if bound.policy == CONTROL_PLANE_POLICY and any(can_lift_egress_denial(each.spec) for each in specs):
+                self._index_protection(bound)
         self._below, kept = self._split(any_peer)
         self._for_any = [each for each in for_any if each.cookie and each.precedence != AUDITED_DEFAULT]
         self._of_any = self._resolve(self._steps[None], {}, (), {})
@@ -114,6 +124,13 @@ class TierMerge:
                 self._steps[selection] += steps
                 if numbered is None and rule.egress and selection:
                     self.named[selection].append((step, rule))
+
+    def _index_protection(self, bound: BoundSpec) -> None:
+        self._cookies[bound.policy] = bound.cookie
+        for rule, selections in bound.peers:
+            if step := protecting_step(bound.policy, bound.spec, rule):
+                for selection in (None,) if selections is None else selections:
+                    self._steps[selection] += _expand(step, rule, frozenset())
 
     def steps_for(self, peers: PeerClass) -> Iterator[_StepAt]:
         """Yield the rules that select a class of peers, each with one of its matches."""

@@ -26,6 +26,8 @@ from cilia.policy.engine.selectors import Peer, selects, tests_only_cluster
 from cilia.policy.engine.tier_resolvers import resolver_rules
 from cilia.policy.engine.unknown_pods import presume_denial
 
+CONTROL_PLANE_POLICY: Final = "CiliumClusterwideNetworkPolicy//cilia-control-plane"
+"""The key of the policy that protects Cilia's servers. No namespaced object can have it."""
 _OPPOSITES: Final = {Operator.NOT_IN: Operator.IN, Operator.ABSENT: Operator.EXISTS}
 
 
@@ -119,6 +121,18 @@ def steps_of(policy: str, spec: Spec, rules: Iterable[Rule]) -> Iterator[tuple[S
         if spec.tier and rule.action:
             place = spec.tier, spec.priority, policy, position
             yield Step(*place, rule.action, spec.audit, rule.fqdns, rule.path, rule.ip_version), rule
+
+
+def protecting_step(policy: str, spec: Spec, rule: Rule) -> Step | None:
+    """Return a step before all Admin rules, if an ordinary rule protects Cilia's servers."""
+    if policy != CONTROL_PLANE_POLICY or spec.audit or not (rule.egress and rule.deny) or rule.is_named:
+        return None
+    return Step(Tier.ADMIN, -1, policy, 0, Action.DENY, False, (), rule.path, 0)
+
+
+def can_lift_egress_denial(spec: Spec) -> bool:
+    """Return True if a spec's subjects need each :func:`protecting_step`."""
+    return spec.tier is Tier.ADMIN and any(rule.egress and rule.action is Action.ACCEPT for rule in spec.rules)
 
 
 class TierResult(NamedTuple):

@@ -30,7 +30,7 @@ from cilia.policy.engine.rules import (
 from cilia.policy.engine.selectors import Peer, make_peer, selects
 from cilia.policy.engine.tier_networks import REMOTE_NODES, with_family_peers
 from cilia.policy.engine.tier_resolvers import accepts_dns, named_resolvers
-from cilia.policy.engine.tiers import Step, matches_flow
+from cilia.policy.engine.tiers import Step, matches_flow, protecting_step
 from cilia.policy.explain.flow_ends import NOT_ALLOCATED, end_of_name
 from cilia.policy.explain.names import matches_any
 from cilia.policy.explain.packet import Packet
@@ -72,9 +72,10 @@ class TierWarnings:
                     self._ties(engine, policy.key, spec), _inexact_networks(engine, spec), self._unnamed_resolvers(spec)
                 )
                 continue
+            exposed = tuple(each for each in spec.rules if not protecting_step(policy.key, spec, each))
             for subject in search.pods(spec.subject) if known else ():
                 admin = tuple(each for its, rules in known if selects(its.subject, subject) for each in rules)
-                found += search.overrides(spec, subject, admin)
+                found += search.overrides(exposed, subject, admin)
         return tuple(dict.fromkeys(found))[:_MAX_WARNINGS]
 
     def _unnamed_resolvers(self, spec: Spec) -> Iterator[str]:
@@ -114,11 +115,13 @@ def _inexact_networks(engine: Engine, spec: Spec) -> Iterator[str]:
         if REMOTE_NODES in possible:
             yield f"{rule.path}: networks may contain some nodes of other clusters, so the rule {effect} of their nodes"
         for block in (each.block for each in certain if each.block):
-            touched = _sample(engine, Selector((NAMESPACED,), replace(block, one_suffices=True)))
+            split = {*engine.select(Selector((NAMESPACED,), replace(block, one_suffices=True)))}
+            split.difference_update(engine.select(Selector((NAMESPACED,), block)))
+            touched = filter(None, map(engine.peer, split))
             if not all(any(selects(each, peer) for each in (*certain, *(rule.peers or ()))) for peer in touched):
                 yield (
                     f"{rule.path}: {block.cidr} contains only some pods of an identity, so the rule {effect} of that "
-                    "identity's pods; select pods by their labels"
+                    "identity's pods; select pods by their labels, or give them separate identities with label rules"
                 )
 
 
@@ -139,9 +142,9 @@ class _OverrideSearch:
             self._samples[selector] = _sample(self._engine, selector) or self._imagine_pod(selector)
         return self._samples.get(selector, [])
 
-    def overrides(self, spec: Spec, subject: Peer, admin: TieredRules) -> Iterator[str]:
-        """Yield a warning for each pair of a spec's rule and an Admin rule that overrides it."""
-        for rule, (step, other) in product(spec.rules, admin):
+    def overrides(self, rules: Iterable[Rule], subject: Peer, admin: TieredRules) -> Iterator[str]:
+        """Yield a warning for each pair of a rule and an Admin rule that overrides it."""
+        for rule, (step, other) in product(rules, admin):
             if not self._spend(1):
                 return
             if (effect := _effect(rule, other)) and self._has_example(rule, (step, other), subject, admin):

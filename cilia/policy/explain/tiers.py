@@ -7,16 +7,28 @@ from typing import Final, NamedTuple
 from cilia.contracts.explanations import RulePath, TierStep
 from cilia.policy.engine.rules import Action, Authentication, Rule, Spec, Tier
 from cilia.policy.engine.selectors import Peer
-from cilia.policy.engine.tiers import Step, matches_flow, ordered_rules, steps_of, walk_tier
+from cilia.policy.engine.tiers import (
+    Step,
+    can_lift_egress_denial,
+    matches_flow,
+    ordered_rules,
+    protecting_step,
+    steps_of,
+    walk_tier,
+)
 from cilia.policy.explain.packet import Packet
 
 TieredRules = tuple[tuple[Step, Rule], ...]
 MIDDLE_TIER: Final = "NetworkPolicy"
 
 
-def tiered_rules(specs: Iterable[tuple[str, Spec]]) -> TieredRules:
-    """Return the rules of the specs that have a tier. Each spec comes with its policy's key."""
-    return tuple(each for key, spec in specs if spec.tier for each in steps_of(key, spec, ordered_rules(spec)))
+def tiered_rules(specs: Sequence[tuple[str, Spec]]) -> TieredRules:
+    """Return the rules that have a place in a tier. Each spec comes with its policy's key."""
+    found = [each for key, spec in specs if spec.tier for each in steps_of(key, spec, ordered_rules(spec))]
+    if any(can_lift_egress_denial(spec) for _, spec in specs):
+        for key, spec in specs:
+            found += ((step, rule) for rule in spec.rules if (step := protecting_step(key, spec, rule)))
+    return tuple(found)
 
 
 def matching_steps(

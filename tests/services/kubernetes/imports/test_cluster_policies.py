@@ -8,13 +8,13 @@ from aiohttp import web
 from cilia.contracts.messages import Empty
 from cilia.contracts.replicas import ReplicaStatus
 from cilia.replica import editions
-from laboratory.cluster_policies import ALL_PODS, KIND, cluster_policy, ingress, pods
+from laboratory.cluster_policies import ALL_PODS, KIND, cluster_policy, egress, ingress, pods
 from laboratory.kubernetes.gateway_api import definition
 from laboratory.requests import ask
 from laboratory.wait import wait_until
 from services.kubernetes.api import optional
 from services.kubernetes.imports import importer
-from tests.unit.kubernetes.imports.manifests import cnp
+from tests.unit.kubernetes.imports.manifests import cnp, service
 
 GUARD = cluster_policy("guard", ingress("Deny", ALL_PODS))
 
@@ -65,3 +65,26 @@ async def test_policy_stays_while_its_crd_has_an_unknown_version_and_goes_with_t
         assert not await rig.allows("shop/web", "shop/db")
         rig.api.delete(crd["kind"], crd["metadata"]["name"])
         await wait_until(lambda: rig.allows("shop/web", "shop/db"))
+
+
+async def test_address_of_one_pod_of_an_identity_is_reported_in_the_status(rig):
+    await rig.place("n1")
+    await rig.place("n2", host=2)
+    rig.api.apply(cluster_policy("guard", egress("Accept", {"networks": ["10.0.0.1/32"]}), subject=pods("web")))
+    async with rig.stage.inside("identity"), rig.watcher():
+        assert (
+            "10.0.0.1/32 contains only some pods"
+            in (await rig.wait_reason("Valid", "Accepted", "guard", KIND))["message"]
+        )
+
+
+async def test_domain_names_suspend_the_external_ip_of_a_dns_service(rig):
+    addresses = ("198.51.100.53",)
+    rig.api.apply(service(externalIPs=[*addresses], ports=[{"name": "dns", "protocol": "UDP", "port": 53}]))
+    async with rig.watcher():
+        await rig.wait_row("web", external_ips=addresses)
+        rig.api.apply(cluster_policy("names", egress("Accept", {"domainNames": ["example.com"]})))
+        await rig.wait_row("web", external_ips=())
+        assert addresses[0] in await rig.wait_event("web", "AddressSuspended")
+        rig.api.delete(KIND, "names")
+        await rig.wait_row("web", external_ips=addresses)

@@ -15,8 +15,9 @@ from cilia.policy.engine.rules import parse_prefix
 from cilia.policy.engine.verdict import StateLookup
 from cilia.policy.explain.tier_warnings import TierWarnings
 from cilia.policy.language.parse import parse_policies
-from laboratory.cluster_policies import ALL_ADDRESSES, ALL_PODS, cluster_policy, egress, pods, port
+from laboratory.cluster_policies import ALL_ADDRESSES, ALL_PODS, cluster_policy, egress, ingress, pods, port
 from services.agent.security.policy.peers import distinguished_peers
+from services.kubernetes.definitions import own_policy
 from services.policy.resolution.events import read_event, unreadable_event
 from tests.unit.policy.engine.test_tiers import NEW_IDENTITY, tenant
 from tests.unit.policy.explain.test_tiers import NAMES, build, explain
@@ -167,3 +168,41 @@ def test_accepted_pod_addresses_precede_a_denial_of_all_addresses_in_their_famil
     world = guarded(network("Accept", "10.1.0.2/32", "10.1.0.9/32"), egress("Deny", ALL_ADDRESSES))
     store(world, KEYS.pool("default"), Pool("10.1.0.0/16", 26))
     assert [reaches(world, "shop/db"), reaches(world, "shop/db", 6), reaches(world, "shop/web")] == [True, False, False]
+
+
+@pytest.mark.parametrize("peer", [ALL_ADDRESSES, {"nodes": {}}, {"networks": ["192.168.0.0/16"]}])
+@pytest.mark.parametrize(
+    ("kind", "metadata", "is_protected"),
+    [
+        (own_policy.POLICIES.kind, {}, True),
+        (own_policy.POLICIES.kind, {"name": "other"}, False),
+        (own_policy.POLICIES.kind, {"annotations": {"cilia.io/audit": "true"}}, False),
+        ("CiliumNetworkPolicy", {"namespace": "shop"}, False),
+    ],
+)
+def test_only_the_policy_of_the_control_plane_precedes_an_admin_accept(peer, kind, metadata, is_protected):
+    own = {"kind": kind, "metadata": {"name": own_policy.NAME} | metadata, "spec": own_policy._make_spec([80])}
+    world = guarded(egress("Accept", peer), egress("Deny", ALL_ADDRESSES), others=[tenant() | own])
+    node, engine = world.find("one"), world.engine
+    assert [reaches(world, "one"), reaches(world, node.host)] == [not is_protected] * 2
+    assert explain(world, destination="one").allowed != is_protected
+    assert world.evaluate(world.find("shop/web"), node, protocol=6, port=81).allowed
+    if is_protected:
+        assert not explain(world, "shop/edge", "one").allowed
+        assert not TierWarnings(engine.policies.values()).check(engine, engine.policy(f"{kind}//{own_policy.NAME}"))
+
+
+def test_admin_denial_of_everything_does_not_apply_to_the_host_network():
+    world = guarded(others=[cluster_policy("all", egress("Deny", ALL_ADDRESSES), ingress("Deny", ALL_PODS))])
+    flows = ("host", "one"), ("one", "host"), ("host", "192.0.2.1"), ("host", "shop/web"), ("shop/web", "host")
+    found = [world.evaluate(*map(world.find, each), protocol=6, port=4222).allowed for each in flows]
+    assert found == [True, True, True, True, False]
+
+
+@pytest.mark.parametrize("split", [0, 10, 19])
+def test_one_split_identity_among_many_in_a_network_is_reported(split):
+    many = [
+        {"name": f"p{each}", "labels": {"app": f"a{each}"}, "addresses": [f"10.1.0.{each + 1}"]} for each in range(20)
+    ]
+    many.append(many[split] | {"name": "outside", "addresses": ["10.1.1.1"]})
+    assert "only some pods" in warnings(build(cluster_policy("a", network("Accept", "10.1.0.0/24")), pods=many))
