@@ -76,8 +76,8 @@ async def run(config: Config, resolver: EngineResolver, parse: Parse) -> None:
         store = _make_store(bus, informer, capacities, services)
         hosts = HostRollout(resources, config, informer, _make_reservation(bus, informer))
         dns, layer7 = partial(check_dns_rules, informer), partial(admit_layer7, informer)
-        checks = dns, layer7, secrets.check_policies, partial(check_tiers, informer)
         inspector, changes = Inspector(informer, waiter), ChangeWaiter(informer, waiter)
+        checks = dns, layer7, secrets.check_policies, partial(check_tiers, informer), inspector.bypasses.check
         requests = Requests(store, parse, history, changes.wait, informer.explain, informer.verdict_keys, *checks)
         files = BrokenFiles(etcd, keys, partial(sync_source, mirror.barrier, requests.sync), inspector.summary)
         calls = {**requests.calls, **secrets.calls, **inspector.calls, **files.calls, **hosts.calls}
@@ -98,6 +98,7 @@ async def run(config: Config, resolver: EngineResolver, parse: Parse) -> None:
                 "unproven nodes": finder.poll_many_nodes,
                 "host assignments": hosts.publish,
                 "inspection": inspector.read_ahead,
+                "gateway bypasses": inspector.bypasses.run,
                 "newest revision": newest.track_progress,
                 "history": lambda: history.prune_while_leader(lambda: resources.election.leading),
             },

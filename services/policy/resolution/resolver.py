@@ -350,22 +350,19 @@ class EngineResolver:
             Refused: The source, the destination or the port is unknown.
         """
         engine = self._roll_back_all()
-        pods, machines, networks = remote or RemoteRows([], [], {})
-        directory = ClusterDirectory(
-            pods,
-            [*nodes, *machines],
-            engine.labels,
-            engine.home.name,
-            networks,
-            self._addresses,
-            self._endpoints.search,
-        )
+        directory = self.directory(nodes, remote)
         try:
             return explain_with_hosts(
                 engine, request, directory, find_firewalls(engine, request, directory.nodes, hosts)
             )
         except PolicyError as error:
             raise Refused(Problem(ProblemCode.NOT_FOUND, str(error))) from error
+
+    def directory(self, nodes: Sequence[Node], remote: RemoteRows | None = None) -> ClusterDirectory:
+        """Return a directory of the local pods, some nodes, and some rows of remote clusters."""
+        pods, machines, networks = remote or RemoteRows([], [], {})
+        labels, cluster, search = self._engine.labels, self._engine.home.name, self._endpoints.search
+        return ClusterDirectory(pods, [*nodes, *machines], labels, cluster, networks, self._addresses, search)
 
     def _translate(self, events: Iterable[Event]) -> Iterator[engine.Event]:
         for event in events:
