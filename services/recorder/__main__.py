@@ -51,8 +51,8 @@ async def run(config: Config) -> None:
             await asyncio.Event().wait()
 
         async def follow_etcd() -> None:
-            async for step in resources.mirror.follow((keys.leaders, keys.services, keys.remotes)):
-                shadows.apply_remote_changes(step, keys)
+            async for step in resources.mirror.follow((keys.leaders, keys.services, keys.remotes, keys.pools)):
+                shadows.apply_network_changes(step, keys)
                 await shadows.apply_service_changes(step, keys.services)
 
         async def record() -> None:

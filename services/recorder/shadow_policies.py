@@ -58,7 +58,7 @@ class ShadowPolicies:
         self._read_labels = read_labels
         self._has_host_shadow = False
         self._options = Options(cluster=cluster)
-        self._remotes: dict[str, ClusterNetworks] = {}
+        self._networks: dict[str, ClusterNetworks] = {}
         self._table = policies
         self._remember = remember
         self._policies: dict[str, ParsedPolicy] = {}
@@ -130,21 +130,24 @@ class ShadowPolicies:
                 self._services.put(key, part)
                 await time_slice.maybe_yield()
 
-    def apply_remote_changes(self, step: Reset | Changes, keys: Keys) -> None:
-        """Apply etcd's changes to the networks of remote clusters."""
+    def apply_network_changes(self, step: Reset | Changes, keys: Keys) -> None:
+        """Apply etcd's changes to the pools, and to the networks of remote clusters."""
+        prefixes = keys.pools, keys.remotes
         values: dict[str, bytes | None]
         if isinstance(step, Reset):
-            values = dict.fromkeys(self._remotes) | {each.key: each.value for each in step.below(keys.remotes)}
+            values = dict.fromkeys(self._networks) | {
+                each.key: each.value for at in prefixes for each in step.below(at)
+            }
         else:
-            events = (each for each in step.events if each.key.startswith(keys.remotes))
+            events = (each for each in step.events if each.key.startswith(prefixes))
             values = {each.key: None if each.removed else each.record.value for each in events}
         for key, value in values.items():
-            self._remotes.pop(key, None)
+            self._networks.pop(key, None)
             if value is not None:
                 read = partial(read_networks, keys, key, value)
-                self._remotes[key] = self._unreadable.guard(key, read, unreadable_networks(keys, key))
+                self._networks[key] = self._unreadable.guard(key, read, unreadable_networks(keys, key))
         if values:
-            self._options, self._shadows = replace(self._options, networks=(*self._remotes.values(),)), None
+            self._options, self._shadows = replace(self._options, networks=(*self._networks.values(),)), None
 
     def _prepare(self) -> Callable[[], ShadowEvaluator]:
         """Return a function that compiles a copy of the current state."""

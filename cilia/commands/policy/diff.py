@@ -18,6 +18,7 @@ from cilia.commands.policy.recorded import RecordedInput, add_flow_options, with
 from cilia.contracts.tables import policy_name
 from cilia.errors import BadInput
 from cilia.policy.observed.comparison import SOME_NODES, FlowChange, PolicyDiff
+from cilia.policy.observed.families import ONE_FAMILY
 from cilia.policy.observed.flows import with_names
 from cilia.policy.observed.usage import RuleUse, count_rule_usage
 
@@ -145,6 +146,8 @@ def _format_cells(change: FlowChange) -> tuple[object, ...]:
     because = [f"{policy_name(path.policy)} {path.rule}" for path in change.rules] or [
         f"{policy_name(key)} (default deny)" for key in change.isolated_by
     ]
+    cause = join_few(because, shown=1) or "no longer isolated by any policy"
+    doubt = f"{change.uncertainty}: {cause}" if ONE_FAMILY in change.uncertainty else change.uncertainty
     return (
         change.source,
         with_names(change.destination, change.destination_names, change.query, change.request),
@@ -152,7 +155,7 @@ def _format_cells(change: FlowChange) -> tuple[object, ...]:
         change.count,
         format_time(change.first_ns),
         format_time(change.last_ns),
-        change.reset_reason or change.uncertainty or join_few(because, shown=1) or "no longer isolated by any policy",
+        change.reset_reason or doubt or cause,
     )
 
 

@@ -16,11 +16,10 @@ from cilia.commands.observe.record import add_addresses
 from cilia.commands.output import TerminalReporter, inform, warn
 from cilia.commands.policy.recorded import with_live_state, with_policies
 from cilia.contracts.flows import PolicyVerdict, ShadowVerdict, ShadowVerdicts
-from cilia.contracts.protocols import protocol_number
 from cilia.contracts.tables import POLICIES
 from cilia.errors import Refused, Unavailable
-from cilia.policy.explain.packet import Packet
 from cilia.policy.observed.evaluator import FlowEvaluator, is_audited
+from cilia.policy.observed.families import ONE_FAMILY, as_observed, choose_family
 from cilia.policy.stored.recovery import load_policy
 
 MAX_PENDING: Final = 10_000
@@ -90,12 +89,15 @@ async def _correct(session: Session, batch: Sequence[ShadowVerdict]) -> list[Sha
     exact = [live.evaluator(each, audit=live.audit, pods=live.audited_pods()) for each in sets]
     corrected = []
     for verdict, flow in zip(batch, flows, strict=True):
-        packet = Packet(protocol_number(flow.protocol), flow.port, request=flow.request)
-        old, new = (each.evaluate(verdict.flow.source, verdict.flow.destination, packet).allowed for each in by_rules)
-        now, then = (each.evaluate(flow.source, flow.destination, packet) for each in exact)
+        reported, _ = choose_family(as_observed(verdict.flow), *by_rules)
+        variant, note = choose_family(as_observed(flow), *exact)
+        old, new = (each.evaluate_recorded(reported).allowed for each in by_rules)
+        now, then = (each.evaluate_recorded(variant) for each in exact)
         allowed = verdict.allowed if now.allowed == old else now.allowed
         would_be = verdict.would_be if then.allowed == new else then.allowed
         found = replace(verdict, allowed=allowed, would_be=would_be, is_audited=would_be and is_audited(then))
+        if note or ONE_FAMILY in found.uncertainty:
+            found = replace(found, uncertainty=note)
         if allowed and flow.verdict is PolicyVerdict.DENIED:
             doubt = "the node denied it although the rules allow it; see 'cilia policy explain'"
             found = replace(found, allowed=False, uncertainty=doubt if would_be else found.uncertainty)

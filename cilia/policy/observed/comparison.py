@@ -11,6 +11,7 @@ from cilia.contracts.protocols import IpProtocol, protocol_name
 from cilia.policy.engine.rules import Policy
 from cilia.policy.explain.side_verdict import Evaluation
 from cilia.policy.observed.evaluator import FlowEvaluator, is_audited
+from cilia.policy.observed.families import choose_family
 from cilia.policy.observed.flows import ObservedFlow, name_of
 from cilia.policy.observed.node_ends import NodeEnds
 from cilia.policy.observed.resets import find_envoy_reset
@@ -97,6 +98,7 @@ def compare(
     same: dict[bool, list[ObservedFlow]] = {True: [], False: []}
     for flow in flows:
         variant, doubt = _choose_node(nodes.variants(flow) if nodes else {}, before, after) or (flow, "")
+        variant, note = choose_family(variant, before, after)
         old, evaluated = before.evaluate_recorded(variant) if before else None, after.evaluate_recorded(variant)
         passed, uncertainty = _baseline_verdict(flow, old, evaluated)
         if before and old and (reason := _find_reset(variant, (before, after), old, evaluated)):
@@ -108,7 +110,8 @@ def compare(
             if passed and old and is_audited(evaluated) and not is_audited(old):
                 audited.append(_flow_change(flow, evaluated, only_audited=True))
         else:
-            (allowed if evaluated.allowed else denied).append(_flow_change(flow, evaluated))
+            change = structs.replace(_flow_change(flow, evaluated), uncertainty=note)
+            (allowed if evaluated.allowed else denied).append(change)
     return PolicyDiff(
         tuple(denied),
         tuple(allowed),

@@ -8,6 +8,7 @@ from itertools import starmap
 from cilia.contracts.direction import Direction
 from cilia.contracts.explanations import RulePath, VerdictReason
 from cilia.contracts.flows import RecordedPeer
+from cilia.contracts.protocols import IpProtocol
 from cilia.contracts.service_parts import ServicePart
 from cilia.policy.engine.engine import Engine
 from cilia.policy.engine.events import PolicyPut, ServiceChanged
@@ -15,6 +16,7 @@ from cilia.policy.engine.options import Mode, Options
 from cilia.policy.engine.rules import Policy
 from cilia.policy.explain.clauses import Clause
 from cilia.policy.explain.evaluation import Evaluator
+from cilia.policy.explain.flow_ends import FlowEnd
 from cilia.policy.explain.host_evaluation import HostEvaluator, HostRules, RuleSelector, host_rule_paths
 from cilia.policy.explain.packet import Packet
 from cilia.policy.explain.side_verdict import Evaluation, SideVerdict
@@ -59,6 +61,9 @@ class FlowEvaluator:
         self._selector = RuleSelector(engine.policies.values(), engine.mode, audit=audit)
         self._rules_of = cache(lambda end: self._hosts.get(end.node) or self._selector.select(node_labels_of(end)))
         self._host_evaluator = cache(partial(HostEvaluator, engine))
+        tiered = (spec for policy in engine.policies.values() for spec in policy.specs if spec.tier)
+        self._has_networks = any(rule.prefixes for spec in tiered for rule in spec.rules)
+        self._pools = [pool for each in engine.cluster_networks if not each.cluster for pool in each.pods]
 
     @property
     def rules(self) -> Iterable[RulePath]:
@@ -75,8 +80,28 @@ class FlowEvaluator:
         """Every clause of the HTTP and TLS rules."""
         return self._evaluator.clauses
 
+    def ip_versions(self, source: RecordedPeer, destination: RecordedPeer, packet: Packet) -> list[int]:
+        """Return the address families that a flow can have had; none if no rule depends on that."""
+        if not self._has_networks:
+            return []
+        if packet.protocol in (IpProtocol.ICMP, IpProtocol.ICMPV6):
+            return [4 if packet.protocol == IpProtocol.ICMP else 6]
+        ends = ([end.address] if end.address else end.prefixes or self._pools for end in (source, destination))
+        client, server = ({6 if ":" in each else 4 for each in addresses} or {4, 6} for addresses in ends)
+        return sorted(client & server or server)
+
+    def _find_server(self, destination: RecordedPeer, ip_version: int) -> FlowEnd:
+        server = self._ends.find(destination)
+        return replace(server, ip_version=ip_version) if ip_version else server
+
     def evaluate(
-        self, source: RecordedPeer, destination: RecordedPeer, packet: Packet, *, resolvers: Resolvers = ()
+        self,
+        source: RecordedPeer,
+        destination: RecordedPeer,
+        packet: Packet,
+        *,
+        resolvers: Resolvers = (),
+        ip_version: int = 0,
     ) -> Evaluation:
         """Return the verdict on a flow. A query has only an egress verdict, as in the record.
 
@@ -85,7 +110,7 @@ class FlowEvaluator:
         Raises:
             BadFlows: The source or the destination is invalid.
         """
-        client, server = self._ends.find(source), self._ends.find(destination)
+        client, server = self._ends.find(source), self._find_server(destination, ip_version)
         if resolvers:
             client = replace(client, resolvers=tuple((self._ends.find(end), port) for end, port in resolvers))
         if source.node or destination.node:
@@ -102,17 +127,19 @@ class FlowEvaluator:
 
     def evaluate_recorded(self, flow: ObservedFlow) -> Evaluation:
         """Return the verdict on a flow that was recorded."""
-        return self.evaluate(flow.source, flow.destination, flow.packet, resolvers=flow.resolvers)
+        return self.evaluate(
+            flow.source, flow.destination, flow.packet, resolvers=flow.resolvers, ip_version=flow.ip_version
+        )
 
     def has_dns_rule(self, flow: ObservedFlow) -> bool:
         """Return True if a DNS rule inspects a flow."""
-        client, server = self._ends.find(flow.source), self._ends.find(flow.destination)
+        client, server = self._ends.find(flow.source), self._find_server(flow.destination, flow.ip_version)
         is_enforced = client.is_subject and self._evaluator.engine.mode is not Mode.NEVER
         return is_enforced and self._evaluator.has_dns_rule(client, server, flow.packet)
 
     def needs_dns_rule(self, flow: ObservedFlow) -> bool:
         """Return True if a flow has a DNS rule, and would be dropped without that rule."""
-        client, server = self._ends.find(flow.source), self._ends.find(flow.destination)
+        client, server = self._ends.find(flow.source), self._find_server(flow.destination, flow.ip_version)
         evaluator = self._evaluator_for(flow.source, flow.destination)
         return client.is_subject and evaluator.needs_dns_rule(client, server, flow.packet)
 

@@ -29,6 +29,7 @@ class ObservedFlow:
         has_requests: Requests are recorded for its source, destination and port.
         proxied_at: The sides that have reported its request, with True for egress.
         is_mixed: Its request has both passed and been denied on one side.
+        ip_version: The address family to evaluate it in; 0, because the record does not have it.
     """
 
     source: RecordedPeer
@@ -42,6 +43,7 @@ class ObservedFlow:
     has_requests: bool = False
     proxied_at: frozenset[bool] = frozenset()
     is_mixed: bool = False
+    ip_version: int = 0
 
     @property
     def request(self) -> RequestSummary | None:

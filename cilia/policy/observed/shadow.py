@@ -9,13 +9,12 @@ from dataclasses import replace
 from msgspec import structs
 
 from cilia.contracts.flows import PolicyVerdict, RecordedFlow, ShadowVerdict
-from cilia.contracts.protocols import protocol_number
 from cilia.contracts.service_parts import ServicePart
 from cilia.policy.engine.options import Options
 from cilia.policy.engine.rules import Policy
-from cilia.policy.explain.packet import Packet
 from cilia.policy.explain.side_verdict import Evaluation
 from cilia.policy.observed.evaluator import FlowEvaluator
+from cilia.policy.observed.families import as_observed, choose_family
 from cilia.policy.observed.uncertainty import find_uncertainty
 
 CachedVerdict = tuple[bool, bool, tuple[str, ...], str]
@@ -53,19 +52,19 @@ class ShadowEvaluator:
         if not self._keys:
             return None
         source, destination = (structs.replace(end, identity=0) for end in (flow.source, flow.destination))
-        key = (source, destination, flow.protocol, flow.port, flow.request and (flow.request, flow.verdict))
+        key = (source, destination, flow.protocol, flow.port, flow.request, flow.verdict)
         known = self._known.get(key)
         if known is None:
-            packet = Packet(protocol_number(flow.protocol), flow.port, request=flow.request)
-            now, then = (evaluator.evaluate(source, destination, packet) for evaluator in (self._now, self._then))
+            variant, note = choose_family(as_observed(flow), self._now, self._then)
+            now, then = (evaluator.evaluate_recorded(variant) for evaluator in (self._now, self._then))
             was_proxied = not flow.request and any(side.proxied for side in now)  # its requests get verdicts
             is_denied = now.is_assumed and flow.verdict is PolicyVerdict.DENIED
-            uncertainty = "" if was_proxied else find_uncertainty(None if is_denied else now, then, packet)
+            uncertainty = "" if was_proxied else find_uncertainty(None if is_denied else now, then, variant.packet)
             known = (
                 now.allowed and not is_denied,
                 then.allowed,
                 tuple(sorted(self._keys & _deciding_policies(then))),
-                uncertainty,
+                uncertainty or note,
             )
             if len(self._known) < self._remember:
                 self._known[key] = known

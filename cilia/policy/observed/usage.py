@@ -9,6 +9,7 @@ from cilia.contracts.networks import is_network_key
 from cilia.policy.explain.clauses import Clause, clauses_of, describe_clause
 from cilia.policy.explain.side_verdict import SideVerdict
 from cilia.policy.observed.evaluator import FlowEvaluator
+from cilia.policy.observed.families import family_variants
 from cilia.policy.observed.flows import ObservedFlow
 from cilia.policy.observed.uncertainty import may_hide_use
 
@@ -48,11 +49,14 @@ def count_rule_usage(evaluator: FlowEvaluator, flows: Sequence[ObservedFlow]) ->
         hits |= {rule: [] for rule in evaluator.host_rules}
     certain: set[RulePath | Clause] = set()
     for flow in flows:
-        for side in evaluator.evaluate_recorded(flow).deciding:
-            for used, is_certain in _used_rules(flow, side):
-                hits[used].append(flow)
-                if is_certain:
-                    certain.add(used)
+        by_family = [
+            {use for side in evaluator.evaluate_recorded(each).deciding for use in _used_rules(flow, side)}
+            for each in family_variants(flow, evaluator)
+        ]
+        uses = set.union(*by_family)
+        for used in {used for used, _ in uses}:
+            hits[used].append(flow)
+        certain.update(used for used, is_certain in uses if is_certain)
     return [_summarise_use(used, deciding, is_certain=used in certain) for used, deciding in hits.items()]
 
 

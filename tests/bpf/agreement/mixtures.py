@@ -199,6 +199,7 @@ class Mixture(Comparison):
             names, resolver = self._names(source, destination), self._resolver.flow_end
             server = structs.replace(destination.flow_end, names=names)
             flow = ObservedFlow(source.flow_end, server, packet, PolicyVerdict.ALLOWED, 1, 0, 0, ((resolver, LOOKUP),))
+            flow = replace(flow, ip_version=4)  # as the packets have
             queries = [replace(flow, destination=resolver, packet=replace(LOOKUP, query=name)) for name in names]
             if not all(after.has_dns_rule(each) and after.evaluate_recorded(each).allowed for each in queries):
                 continue  # the diff describes the time after the cached answers have expired
