@@ -34,8 +34,10 @@ HOST_VERSIONS: Final = range(16 << 24, FIRST_PEER_SET)
 """The numbers of versions. They are hashes of the content, so they have no order."""
 VERSION_MARK: Final = PolicyKey(True, NETWORK_MARK.identity, 0, 0, 0)
 """Key that no packet has, and that every version's shard has. An empty shard therefore means that
-the replica does not know the version, and the agent must keep the entries that it has.
+the replica does not know the version, and the agent must keep the entries that it has. The entry's
+``source`` is the :func:`version_digest`, because a number is too short to identify the content.
 """
+MAX_COLLISIONS: Final = 8
 CONFIRM: Final = "cilia.io/confirm"
 """If this annotation is ``manual``, a user must confirm each change or deletion of the policy."""
 
@@ -82,6 +84,8 @@ class HostState(StrEnum):
     ROLLED_BACK = "RolledBack"
     SUSPENDED = "Suspended"
     """The firewall was turned off at the node's console."""
+    UNKNOWN = "Unknown"
+    """The agent confirmed the version, but is away now. No agent reports this state."""
 
 
 class HostReport(NodeMessage, frozen=True):
@@ -187,6 +191,16 @@ class Part(Row, frozen=True):
 def digest_of(row: PolicyObject) -> str:
     """Return the name under which the copy of an object is stored."""
     return blake2b(msgspec.json.encode((row.kind, row.name, row.document)), digest_size=16).hexdigest()
+
+
+def version_digest(parts: Iterable[Part], *, audit: bool) -> bytes:
+    """Return the hash that identifies the content of a version."""
+    return blake2b(msgspec.json.encode((tuple(parts), audit)), digest_size=32).digest()
+
+
+def may_have_number(digest: bytes, number: Identity) -> bool:
+    """Return True if a number can belong to a digest. This detects damage, but not forgery."""
+    return (number - HOST_VERSIONS.start - int.from_bytes(digest)) % len(HOST_VERSIONS) <= MAX_COLLISIONS
 
 
 class VersionPart(Message, frozen=True):

@@ -347,7 +347,7 @@ class PolicyEntry(Row, frozen=True):
     an audited deny rule matches.
     """
     source: bytes = b""
-    """Unmerged rules, only in the layers of the shared form (:mod:`~.shared_rules`)."""
+    """Unmerged rules of the shared form (:mod:`~.shared_rules`), or a host version's digest."""
 
 
 class PolicyObject(Row, frozen=True):

@@ -90,6 +90,7 @@ class HostVersionPut:
     number: Identity
     policies: tuple[Policy, ...] = ()
     audit: bool = False
+    digest: bytes = b""
 
 
 @dataclass(frozen=True, slots=True)

@@ -14,7 +14,7 @@ from cilia.contracts.tables import PolicyEntry
 from cilia.policy.engine.bound_specs import BoundSpec, BoundSpecs
 from cilia.policy.engine.events import HostVersionPut
 from cilia.policy.engine.group_keys import GroupKey, build_key
-from cilia.policy.engine.mapstate import Entries, Match
+from cilia.policy.engine.mapstate import NO_ENTRIES, Entries, Match
 from cilia.policy.engine.options import Mode
 from cilia.policy.engine.peer_classes import NO_PORTS
 from cilia.policy.engine.rules import RESERVED, Clusters, Operator, Policy, Requirement, Selector, Spec
@@ -23,8 +23,6 @@ from cilia.policy.engine.selectors import Peer
 from cilia.policy.engine.service_index import ServiceIndex
 from cilia.policy.engine.service_peers import with_peers
 
-MARK_ENTRIES: Final[Entries] = {Match(True, 0, 0, 0): PolicyEntry(deny=True, precedence=0)}
-"""The entry of VERSION_MARK."""
 _HOST: Final = Selector((Requirement(RESERVED, "host", Operator.EXISTS),))
 
 
@@ -50,12 +48,14 @@ class HostSubjects:
         self.versions: dict[Identity, HostVersionPut] = {}
         self._bound: dict[str, _BoundPolicy] = {}
         self._stale: set[Identity] = set()
+        self._old_marks: dict[Identity, Entries] = {}
         self._changed: set[BoundSpecs] = set()
         self._changed_before: set[BoundSpecs] = set()
 
     def put(self, version: HostVersionPut) -> None:
         """Add, replace or remove a version."""
         self._stale.add(version.number)
+        self._old_marks.setdefault(version.number, self.mark_of(version.number))
         old = self.versions.pop(version.number, None)
         for name in {*map(_name_of, old.policies if old else ())}:
             bound = self._bound[name]
@@ -87,6 +87,17 @@ class HostSubjects:
         """End a batch. Return the group of each changed version; None if it was removed."""
         stale, self._stale = self._stale, set()
         return {each: self._key_of(self.versions[each]) if each in self.versions else None for each in stale}
+
+    def mark_of(self, number: Identity) -> Entries:
+        """Return a version's entry for VERSION_MARK; none if the version is unknown."""
+        if number not in self.versions:
+            return NO_ENTRIES
+        return {Match(True, 0, 0, 0): PolicyEntry(deny=True, precedence=0, source=self.versions[number].digest)}
+
+    def take_old_marks(self) -> dict[Identity, Entries]:
+        """Return the previous value of each mark that has changed since the last call."""
+        old, self._old_marks = self._old_marks, {}
+        return {number: mark for number, mark in old.items() if mark != self.mark_of(number)}
 
     def _key_of(self, version: HostVersionPut) -> GroupKey:
         enforcement = Enforcement(Mode.DEFAULT.value, version.audit, False, False, Clusters.LOCAL.value)

@@ -23,9 +23,8 @@ from cilia.policy.engine.gateways import INGRESS_KEY
 from cilia.policy.engine.group_keys import GroupKey, build_key
 from cilia.policy.engine.group_table import GroupTable, affected_selectors
 from cilia.policy.engine.groups import Group
-from cilia.policy.engine.host_subjects import MARK_ENTRIES, HostSubjects
+from cilia.policy.engine.host_subjects import HostSubjects
 from cilia.policy.engine.layers import Layer, LayerKey, reference_of
-from cilia.policy.engine.mapstate import NO_ENTRIES
 from cilia.policy.engine.peer_classes import split_members
 from cilia.policy.engine.peer_table import PeerTable
 from cilia.policy.engine.rules import Tier
@@ -81,6 +80,11 @@ class Shards:
         comparison = Comparison(self._index, moves, self.groups.move_peers(moves))
         before, described = self._regroup(stale)
         differences = self._compare(before, described, comparison) if compare else {}
+        old_marks = self._hosts.take_old_marks()
+        for version, old in old_marks.items() if compare else ():
+            changes = differences[version].changes if version in differences else ()
+            mark = PeersChanged((VERSION_MARK.identity,), old, self._hosts.mark_of(version))
+            differences[version] = Difference((*changes, mark))
         self._affected = ()
         if SHARED_RULES in differences:
             self._affected = self._find_affected(old_specs, moves) if is_same_mode else None
@@ -166,11 +170,6 @@ class Shards:
             if (was := reference_of(old)) != (now := reference_of(self.layered.get(subject))):
                 changes = differences[subject].changes if subject in differences else ()
                 differences[subject] = Difference((*changes, PeersChanged((SHARED_RULES,), was, now)))
-        for version in filter(is_host_version, before):
-            if (is_new := before[version] is None) or version not in self._hosts.versions:
-                was, now = (NO_ENTRIES, MARK_ENTRIES) if is_new else (MARK_ENTRIES, NO_ENTRIES)
-                changes = differences[version].changes if version in differences else ()
-                differences[version] = Difference((*changes, PeersChanged((VERSION_MARK.identity,), was, now)))
         return differences
 
     def _find_affected(self, old_specs: frozenset[BoundSpec], moves: PeerChanges) -> set[Selection]:
@@ -192,7 +191,7 @@ class Shards:
         rows = group.rows(group.criteria.find_members(self._index))
         rows.update((key_of(SHARED_RULES, match), entry) for match, entry in reference.items())
         if is_host_version(shard):
-            (rows[VERSION_MARK],) = MARK_ENTRIES.values()
+            (rows[VERSION_MARK],) = self._hosts.mark_of(shard).values()
         return rows
 
     def merged(self, subject: Identity) -> Group | None:

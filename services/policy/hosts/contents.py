@@ -72,7 +72,7 @@ class VersionContents:
             return HostVersionPut(number)
         groups = tuple(each for each in version.parts if not each.specs)
         policies = tuple(self._policy_of(each, groups) for each in version.parts if each.specs)
-        return HostVersionPut(number, policies, version.audit)
+        return HostVersionPut(number, policies, version.audit, version.digest)
 
     def _policy_of(self, part: Part, groups: tuple[Part, ...]) -> Policy:
         if (inputs := (part, *groups)) not in self._built:

@@ -1,17 +1,11 @@
 """The host firewall's records in etcd (:class:`cilia.contracts.keys.HostKeys`)."""
 
 from collections.abc import Container
-from hashlib import blake2b
 from itertools import count
-from typing import Final
 
-import msgspec
-
-from cilia.contracts.host_policy import HOST_VERSIONS, HostAssignment, HostReport, Part
+from cilia.contracts.host_policy import HOST_VERSIONS, HostAssignment, HostReport, Part, version_digest
 from cilia.contracts.ids import Identity
 from cilia.contracts.tables import Row
-
-MAX_COLLISIONS: Final = 8
 
 
 class Version(Row, frozen=True, cache_hash=True):
@@ -25,15 +19,16 @@ class Version(Row, frozen=True, cache_hash=True):
         """The keys of its policies, without the CIDR groups."""
         return tuple(each.key for each in self.parts if each.specs)
 
+    @property
+    def digest(self) -> bytes:
+        """The hash that identifies it."""
+        return version_digest(self.parts, audit=self.audit)
+
     def pick_number(self, taken: Container[Identity]) -> Identity:
         """Return a hash of the content, so that a lost etcd gives it the same number again."""
-        first = int.from_bytes(blake2b(msgspec.json.encode((self.parts, self.audit)), digest_size=8).digest())
+        first = int.from_bytes(self.digest)
         numbers = (Identity(HOST_VERSIONS[each % len(HOST_VERSIONS)]) for each in count(first))
         return next(each for each in numbers if each not in taken)
-
-    def may_have_number(self, number: Identity) -> bool:
-        """Return True if :meth:`pick_number` can plausibly have returned a number."""
-        return (number - self.pick_number(())) % len(HOST_VERSIONS) <= MAX_COLLISIONS
 
 
 class Assigned(Row, frozen=True):

@@ -4,11 +4,11 @@ import asyncio
 
 from msgspec import json
 
-from cilia.contracts.host_policy import HostVersionOffered, OfferHostVersion, digest_of
+from cilia.contracts.host_policy import HostVersionOffered, OfferHostVersion, digest_of, may_have_number
 from cilia.contracts.messages import Problem, ProblemCode
 from cilia.contracts.tables import PolicyObject
 from cilia.errors import Refused
-from cilia.kvstore import Txn, put
+from cilia.kvstore import Txn, absent, put
 from cilia.policy.language.parse import CCNP, CIDR_GROUP
 from cilia.policy.stored.policies import prefixes_of
 from cilia.policy.stored.recovery import load_policy
@@ -22,13 +22,12 @@ async def store_offer(informer: PolicyInformer, offer: OfferHostVersion) -> Host
     The report is written with the version, because the leader deletes versions without a node.
 
     Raises:
-        Refused: The content does not belong to the version's number.
+        Refused: The content does not belong to the version's number, or other content has it.
     """
     keys, version, writes = informer.keys.hosts, Version(offer.parts, offer.audit), dict[str, object]()
     if offer.version not in (offer.report.confirmed, offer.report.wanted):
         raise _invalid("version", offer.version, "is not in the node's report")
-    known = informer.hosts.stored.versions.get(offer.version, version)
-    if known != version or not (version.policies and version.may_have_number(offer.version)):
+    if not (version.policies and may_have_number(version.digest, offer.version)):
         raise _invalid("version", offer.version, "is not the number of the offered content")
     if row := offer.document:
         digest = digest_of(row)
@@ -36,14 +35,20 @@ async def store_offer(informer: PolicyInformer, offer: OfferHostVersion) -> Host
             raise _invalid("document", row.name, "is not a part of the version")
         if digest not in informer.hosts.stored.documents:
             writes[keys.documents + digest] = await asyncio.to_thread(_rebuild, row)
-    stored = informer.hosts.stored
+    stored, version_key = informer.hosts.stored, f"{keys.versions}{offer.version}"
+    if stored.versions.get(offer.version, version) != version:
+        text = f"version {offer.version} is already stored with other content"
+        raise Refused(Problem(ProblemCode.CONFLICT, text, "version", str(offer.version)))
     if writes or offer.node not in stored.users.get(offer.version, ()) or offer.version not in stored.versions:
         writes[keys.reports + offer.node] = offer.report
         if offer.version not in stored.versions:
-            writes[f"{keys.versions}{offer.version}"] = version
+            writes[version_key] = version
         puts = (put(key, json.encode(value)) for key, value in writes.items())
-        outcome = await informer.etcd.txn(Txn((), (*puts, put(keys.head, b""))))
+        conditions, head = () if version_key in stored.values else (absent(version_key),), put(keys.head, b"")
+        outcome = await informer.etcd.txn(Txn(conditions, (*puts, head), (head,)))
         await informer.reach_hosts(outcome.revision)
+        if not outcome.succeeded:  # the cache now has the version that was stored first
+            return await store_offer(informer, offer)
     documents = informer.hosts.stored.documents
     return HostVersionOffered(next((each for each in version.parts if each.digest not in documents), None))
 

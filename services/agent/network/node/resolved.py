@@ -21,6 +21,7 @@ from cilia.bus import Bus
 from cilia.concurrency.notify import Wakeup, finishes_within
 from cilia.concurrency.time_slice import TimeSlice
 from cilia.contracts.distribution import SnapshotRequest
+from cilia.contracts.host_policy import VERSION_MARK, is_host_version
 from cilia.contracts.ids import Identity, Revision
 from cilia.contracts.shared_rules import RULES_REFERENCE, SHARED_RULES
 from cilia.contracts.tables import RESOLVED, PolicyEntry, SubjectKey
@@ -62,6 +63,7 @@ class ResolvedPolicy(TableSubscriber[SubjectKey, PolicyEntry]):
 
     Attributes:
         errors: Why the layers of a shard cannot be combined. It keeps its previous rows.
+        host_digest: Returns the digest that a host version must have; empty if any is accepted.
     """
 
     def __init__(
@@ -69,6 +71,7 @@ class ResolvedPolicy(TableSubscriber[SubjectKey, PolicyEntry]):
     ) -> None:
         super().__init__(bus, RESOLVED, shards, name=name, assembly_seconds=SHARD_WAIT_SECONDS, clock=clock)
         self.errors: dict[str, str] = {}
+        self.host_digest: Callable[[Identity], bytes] = lambda _: b""
         self._cuts = Cuts(self._shards.shards)
         self._combining: set[str] = set()
         self._next_proof_at = float("-inf")
@@ -104,9 +107,18 @@ class ResolvedPolicy(TableSubscriber[SubjectKey, PolicyEntry]):
 
     def rows(self, shard: str) -> Mapping[SubjectKey, PolicyEntry]:
         """Return a shard's complete rows. The caller must not modify or keep them."""
+        if is_host_version(subject := Identity(int(shard))):
+            return self._host_rows(subject)
         if not self._is_layered(shard):
             return super().rows(shard)
         return self._combined[shard].rows if shard in self._combined else {}
+
+    def _host_rows(self, version: Identity) -> Mapping[SubjectKey, PolicyEntry]:
+        """Return a host version's rows without the digest; none if they have other content."""
+        rows, key = super().rows(str(version)), SubjectKey(version, VERSION_MARK)
+        if key not in rows or self.host_digest(version) not in (b"", rows[key].source):
+            return {}
+        return {**rows, key: replace(rows[key], source=b"")}
 
     @property
     def shards(self) -> Iterable[str]:

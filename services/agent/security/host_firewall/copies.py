@@ -23,6 +23,8 @@ from cilia.contracts.host_policy import (
     HostReport,
     HostVersionContent,
     OfferHostVersion,
+    may_have_number,
+    version_digest,
 )
 from cilia.contracts.ids import Identity
 from cilia.contracts.messages import ProblemCode
@@ -33,6 +35,7 @@ log = logging.getLogger(__name__)
 
 FIRST_BACKOFF_SECONDS: Final = 0.5
 MAX_BACKOFF_SECONDS: Final = 10.0
+DISPLACED: Final = "etcd has other rules under the number of this node's host version; the node ignores them"
 _Copies = dict[Identity, HostVersionContent]
 
 
@@ -47,13 +50,21 @@ class VersionCopies:
         self._bus, self._file, self._is_unknown = bus, file, is_unknown
         self._saved = read_or_set_aside(file, _decode) or {}
         self._copies = dict(self._saved)
+        self._digests = {version: _digest_of(content) for version, content in self._copies.items()}
+        self._displaced: set[Identity] = set()
+        """Versions whose numbers have other content in etcd. Their copies cannot be stored."""
         self._report: HostReport | None = None
         self._registrations = self._offered = 0
         self._due = Wakeup()
         self.error = ""
 
     def __contains__(self, version: Identity) -> bool:
-        return version in self._copies
+        return version in self._copies and version not in self._displaced
+
+    def digest(self, version: Identity) -> bytes:
+        """Return the digest of a version's copy; empty if the copy is missing or damaged."""
+        is_intact = version in self._copies and may_have_number(self._digests[version], version)
+        return self._digests[version] if is_intact else b""
 
     def is_published(self) -> bool:
         """Return True if all copies have been offered since the node's latest registration."""
@@ -76,7 +87,7 @@ class VersionCopies:
             await self._due.wait()
             try:
                 await self.sync()
-                self.error = ""
+                self.error = DISPLACED if self._displaced else ""
                 backoff.reset()
             except (Refused, Unavailable, OSError) as error:
                 self.error = f"failed to update the node's copy of its host policy, will retry: {error}"
@@ -94,6 +105,8 @@ class VersionCopies:
             return
         versions = set(filter(None, (report.confirmed, report.wanted)))
         self._copies = {each: self._copies[each] for each in versions & self._copies.keys()}
+        self._digests = {each: self._digests[each] for each in self._copies}
+        self._displaced = set(filter(self._is_unknown, self._displaced & versions))
         for version in tuple(self._copies):
             if self._offered != registrations or (version == report.confirmed and self._is_unknown(version)):
                 await self._offer(report, version)
@@ -117,7 +130,7 @@ class VersionCopies:
         while content.next:
             page = await self._bus.call(POLICY_HOST_VERSION, GetHostVersion(version, content.next))
             content = replace(page, parts=content.parts + page.parts)
-        self._copies[version] = content
+        self._copies[version], self._digests[version] = content, _digest_of(content)
 
     async def _offer(self, report: HostReport, version: Identity) -> None:
         content = self._copies[version]
@@ -127,11 +140,19 @@ class VersionCopies:
             missing = (await self._bus.call(POLICY_HOST_OFFER, offer)).missing
             while missing:  # other nodes offer the same documents
                 missing = (await self._bus.call(POLICY_HOST_OFFER, replace(offer, document=rows[missing]))).missing
+            self._displaced.discard(version)
         except Refused as refused:
+            if refused.problem.code is ProblemCode.CONFLICT:
+                self._displaced.add(version)
+                return
             if refused.problem.code is not ProblemCode.INVALID:
                 raise
             log.warning("discarding the damaged copy of host version %d: %s", version, refused)
             del self._copies[version]
+
+
+def _digest_of(content: HostVersionContent) -> bytes:
+    return version_digest((each.reference for each in content.parts), audit=content.audit)
 
 
 def _decode(data: bytes) -> _Copies:

@@ -11,5 +11,5 @@ def register_state(metrics: Metrics, read: Callable[[], HostState]) -> None:
     metrics.gauges(
         "cilia_host_firewall_state",
         "1 for the current state of the node's host policy, and 0 for the other states",
-        lambda: [({"state": each.value}, int(each is read())) for each in HostState],
+        lambda: [({"state": each.value}, int(each is read())) for each in HostState if each is not HostState.UNKNOWN],
     )

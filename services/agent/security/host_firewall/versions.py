@@ -30,6 +30,7 @@ class Versions:
         self._policy, self._ipcache, self._tables = policy, ipcache, tables
         self._held: set[Identity] = set()
         self.copies = VersionCopies(bus, file, self._is_unknown)
+        tables.resolved.host_digest = self.copies.digest
 
     def hold(self, versions: Iterable[Identity]) -> None:
         """Maintain exactly these versions. They must include those that the programs use."""

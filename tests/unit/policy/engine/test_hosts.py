@@ -87,6 +87,7 @@ EVENTS = (
     IdentityRemoved(300),
     HostVersionPut(HOST),
     version(ingress=[{}], egress=[{}]),
+    HostVersionPut(HOST, version(ingress=[{}], egress=[{}]).policies, digest=b"other"),
     version(ingress=[{"fromEndpoints": [{}]}], ingressDeny=[{"fromEndpoints": [{"matchLabels": {"a": "b"}}]}]),
     BY_SERVICE := version(egress=[{"toServices": [{"k8sService": {"serviceName": "db", "namespace": "shop"}}]}]),
     HostVersionPut(HOST + 1, BY_SERVICE.policies, audit=True),

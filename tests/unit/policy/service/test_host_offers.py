@@ -1,11 +1,17 @@
 """Tests that an agent's copies bring lost host versions back, against a fake etcd."""
 
+from unittest.mock import Mock
+
 import pytest
+from msgspec import json
 from msgspec.structs import replace
 
 from cilia.contracts.host_policy import GetHostVersion, HostReport, HostState, OfferHostVersion
 from cilia.errors import Refused
+from cilia.table.subscriber import TableSubscriber
+from services.agent.network.node.resolved import ResolvedPolicy
 from services.agent.security.host_firewall.copies import VersionCopies
+from services.agent.security.host_firewall.versions import Versions
 from tests.unit.policy.service.test_host_versions import allow, leader, manifest
 
 
@@ -40,6 +46,7 @@ async def test_agent_offers_its_confirmed_version_to_a_control_plane_that_lacks_
         await rig.apply(allow(80))
         copies = await start_agent(rig, file, report)
         assert not copies.is_published()
+        assert bool(copies.digest(report.confirmed)) is not is_damaged
         await copies.sync()
         await rig.settle()
         assert copies.is_published()
@@ -65,3 +72,35 @@ async def test_offer_cannot_change_a_version_or_the_report_of_another_node():
             with pytest.raises(Refused) as refused:
                 await rig.requests.offer(wrong)
             assert refused.value.problem.field == field
+
+
+async def test_agent_ignores_other_content_under_the_number_of_its_version(tmp_path, monkeypatch):
+    file, resolved = tmp_path / "copies", ResolvedPolicy(Mock())
+    async with leader() as rig:
+        monkeypatch.setattr(TableSubscriber, "rows", lambda _, shard: rig.informer.resolver.rows[shard])
+        number = (await rig.apply(allow(22))).wanted
+        await rig.report_confirmed()
+        report = rig.hosts.stored.reports["n1"]
+        await (await start_agent(rig, file, report)).sync()
+        copies = Versions(Mock(), Mock(), Mock(resolved=resolved), bus=DirectBus(rig), file=file).copies
+        assert {each.source for each in resolved.rows(str(number)).values()} == {b""}
+        # This stands for a collision of numbers, which would take a long search.
+        other = replace(rig.hosts.stored.versions[number], audit=True)
+        rig.etcd.set(f"{rig.hosts.stored.keys.versions}{number}", json.encode(other))
+        await rig.settle()
+        copies.follow(report)
+        await copies.on_registered(None)
+        await copies.sync()
+        assert (number in rig.resolved(), number in copies, resolved.rows(str(number))) == (True, False, {})
+        assert rig.hosts.stored.versions[rig.row().wanted].digest == copies.digest(number)
+
+
+async def test_offer_does_not_replace_a_version_that_the_replica_has_not_seen_yet():
+    async with leader() as rig:
+        number = (await rig.apply(allow(22))).wanted
+        version, report = rig.hosts.stored.versions[number], HostReport("n1", HostState.CONFIRMED, number + 1)
+        await rig.requests.report(report)
+        await rig.settle()
+        rig.etcd.set(f"{rig.hosts.stored.keys.versions}{number + 1}", json.encode(replace(version, audit=True)))
+        with pytest.raises(Refused, match="already stored with other content"):
+            await rig.requests.offer(OfferHostVersion("n1", report, number + 1, version.parts))
