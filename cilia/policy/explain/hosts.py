@@ -92,6 +92,8 @@ def live_firewall(engine: Engine, host: Host, agent: HostFirewall | None) -> Nod
         state = f"the agent of {host.node} runs without the host firewall"
     elif report.state is HostState.SUSPENDED:
         state = f"the host firewall was turned off at the console of {host.node}"
+    elif report.state is HostState.UNKNOWN:
+        state = f"these are the last rules that {host.node} confirmed{reason}"
     elif report.state is HostState.PROBATION and enforced == host.wanted:
         left = f" for {agent.seconds_left:.0f} s more" if agent else ""
         state, name, other = f"these rules are on probation{left}{reason}", "a rollback", report.confirmed

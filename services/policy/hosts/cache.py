@@ -26,6 +26,7 @@ NO_LABELS: Final = "the labels of its Kubernetes Node have not been read yet"
 UNASSIGNED: Final = "the policy component has not assigned the new host policy yet"
 NO_REPORT: Final = "its agent has not reported; check that it runs"
 AGENT_OFF: Final = "its agent runs without the setting host_firewall"
+AWAY: Final = "its agent sends no heartbeats; the node may be open if it has rebooted"
 EXPIRED: Final = "the probation ended without a report from its agent"
 REPORT_DELAY_NS: Final = 5 * 10**9
 """Allowance for a late report and for the difference between clocks."""
@@ -47,7 +48,7 @@ class HostCache:
         self._keys, self.is_enabled = keys, is_enabled
         self.table = TablePublisher(bus, HOST_ASSIGNMENTS)
         self._objects = tuple(f"{keys.policies}{kind}/" for kind in HOST_KINDS)
-        self._prefixes = (*self._objects, keys.nodes, keys.node_labels, keys.hosts.root)
+        self._prefixes = (*self._objects, keys.nodes, keys.node_labels, keys.stale, keys.hosts.root)
         self._nodes: dict[NodeName, Node] = {}
         self._labels: dict[NodeName, NodeLabels] = {}
         self.names: set[NodeName] = set()
@@ -55,6 +56,9 @@ class HostCache:
         self.needed: dict[NodeName, Version] = {}
         self.edited: set[NodeName] = set()
         self.mismatched: set[NodeName] = set()
+        self._silent: set[NodeName] = set()
+        """The nodes that ipam has marked as stale. An agent's restart is too short for that."""
+        self._absent: set[NodeName] = set()
         self.revision = self.epoch = self.changes = 0
         self.changed = Broadcast()
         self.live_rows = LiveRows((keys.hosts.root,), lambda: self.stored.values)
@@ -90,10 +94,26 @@ class HostCache:
         switched = mismatched ^ self.mismatched if writes else set()
         touched |= switched & self.stored.reports.keys()
         commit_step(self.table, {node: self.stored.row(node, epoch) for node in touched}, step, epoch)
-        if stale or records or is_reset or switched:
+        if self._read_absence(writes, is_reset=is_reset) or stale or records or is_reset or switched:
             self.changes += 1
             self.changed.notify()
         return touched
+
+    def _read_absence(self, writes: list[_Write], *, is_reset: bool) -> bool:
+        """Note which agents are away. Return True if that has changed."""
+        if is_reset:
+            self._silent, self._absent = set(), set()
+        has_changed = False
+        for key, value, _ in writes:
+            node = NodeName(key.rpartition("/")[2])
+            if key.startswith(self._keys.stale):
+                nodes, is_away = self._silent, value is not None
+            else:
+                nodes, is_away = self._absent, node in self._nodes and self._nodes[node].is_absent
+            if is_away != (node in nodes):
+                nodes ^= {node}
+                has_changed = True
+        return has_changed
 
     def _writes_in(self, step: Reset | Changes) -> list[_Write]:
         if isinstance(step, Reset):
@@ -187,4 +207,5 @@ class HostCache:
             return HostState.OPEN, ""
         if report.state is HostState.PROBATION and 0 < report.deadline_ns < time.time_ns() - REPORT_DELAY_NS:
             return HostState.ROLLED_BACK, EXPIRED
-        return report.state, report.reason
+        is_unknown = report.state is HostState.CONFIRMED and (node in self._silent or node in self._absent)
+        return (HostState.UNKNOWN, AWAY) if is_unknown else (report.state, report.reason)

@@ -109,27 +109,33 @@ def select_nodes(hosts: HostCache, selectors: Iterable[Selector]) -> set[NodeNam
 
 
 def find_lacking(hosts: HostCache, key: str, selected: Collection[NodeName], unsettled: Unsettled) -> list[Host]:
-    """Return the nodes that have not confirmed a policy as it is now, sorted by name."""
+    """Return the nodes that have not confirmed a policy as it is now, sorted by name.
+
+    They include the nodes that it no longer selects, but that may still enforce it.
+    """
 
     def lacks(host: Host) -> bool:
         needed, confirmed = hosts.needed.get(host.node), hosts.stored.content(host.confirmed) or OPEN
-        if needed is None or host.state is HostState.SUSPENDED or needed.audit != confirmed.audit:
+        if needed is None or host.state in (HostState.SUSPENDED, HostState.UNKNOWN) or needed.audit != confirmed.audit:
             return True
         if any(not each.specs and each.key not in hosts.catalog.sources for each in confirmed.parts):
             return True  # it still has the addresses of a deleted CIDR group
         return any(each not in confirmed.parts for each in needed.parts if each.key == key or not each.specs)
 
-    if not unsettled or key not in hosts.catalog.policies:
+    if not unsettled:
         return []
     unlabelled = hosts.names - hosts.needed.keys() if len(hosts.needed) < len(hosts.names) else ()
-    return [*filter(lacks, (unsettled[node] for node in sorted(unsettled.keys() & {*selected, *unlabelled})))]
+    current = {*selected, *unlabelled} if key in hosts.catalog.policies else set()
+    former = hosts.stored.nodes_with(hosts.stored.containing.get(key, ())) - current
+    found = (unsettled[node] for node in sorted(unsettled.keys() & (current | former)))
+    return [each for each in found if (lacks(each) if each.node in current else each.state is not HostState.SUSPENDED)]
 
 
 def with_host_problem(hosts: HostCache, spread: Spread, lacking: Collection[Host]) -> Spread:
     """Add to a host policy's spread the worst state of the nodes that lack it."""
     if not hosts.is_enabled:
         return replace(spread, host_state="HostFirewallOff", host_problem=FIREWALL_OFF)
-    for state in (*FAILED, HostState.PROBATION, HostState.PENDING):
+    for state in (*FAILED, HostState.PROBATION, HostState.PENDING, HostState.UNKNOWN):
         if found := [each for each in lacking if each.state is state]:
             return replace(spread, host_state=state.value, host_problem="; ".join(summarize(found)))
     return spread

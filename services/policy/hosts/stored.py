@@ -36,6 +36,8 @@ class StoredHosts:
         self.reports: dict[NodeName, HostReport] = {}
         self.users: dict[Identity, set[NodeName]] = {}
         """The nodes that want each version, or may have confirmed it."""
+        self.containing: dict[str, set[Identity]] = {}
+        """The versions that contain each policy, by its key."""
         self.head_revision = 0
         self.manual_revision = 0
         """Revision of a change that needs confirmation and is not assigned yet; otherwise 0."""
@@ -52,12 +54,21 @@ class StoredHosts:
         if key.startswith(keys.documents):
             decode_into(self.documents, name, value, PolicyObject)
         elif key.startswith(keys.versions) and name.isdecimal() and is_host_version(int(name)):
-            decode_into(self.versions, Identity(int(name)), value, Version)
+            self._put_version(Identity(int(name)), value)
         elif key == keys.head:
             self.head_revision = 0 if value is None else revision
         elif key == keys.manual:
             self.manual_revision = 0 if value is None else revision
         return None
+
+    def _put_version(self, number: Identity, value: bytes | None) -> None:
+        for key in set(self.versions.get(number, Version()).policies):
+            self.containing[key].remove(number)
+            if not self.containing[key]:
+                del self.containing[key]
+        decode_into(self.versions, number, value, Version)
+        for key in self.versions.get(number, Version()).policies:
+            self.containing.setdefault(key, set()).add(number)
 
     def _put_node(self, node: NodeName, key: str, value: bytes | None) -> None:
         for number in self.versions_of(node):

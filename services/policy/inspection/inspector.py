@@ -102,7 +102,8 @@ class Inspector:
     async def states(self, request: InspectPolicies) -> PolicyStates:
         """Return the states of the requested policies."""
         policies, late = await self._read_traits(request), set(await self._waiter.stragglers(CONFIRM_SECONDS))
-        hosts, has_hosts = self._informer.hosts, any(each.node_selectors for each in policies.values())
+        hosts = self._informer.hosts
+        has_hosts = any(each.node_selectors or key in hosts.stored.containing for key, each in policies.items())
         unsettled = await run_sliced(find_unsettled(hosts, hosts.names if has_hosts else ()))
         spreads = await self._rollout_progress(policies, late, unsettled) if request.counts_nodes else {}
         states, current = await self._states(policies, late, unsettled), self._informer.resolver.current
@@ -241,8 +242,8 @@ class Inspector:
                     lacking.add(node)
                 await time_slice.maybe_yield()
             spreads[key] = Spread(len(nodes), len(lacking))
-            if selectors := policies[key].node_selectors:
-                hosts = self._informer.hosts
+            hosts, selectors = self._informer.hosts, policies[key].node_selectors
+            if selectors or (unsettled and key in hosts.stored.containing):
                 behind = find_lacking(hosts, key, chosen := select_nodes(hosts, selectors), unsettled)
                 lacking.update(each.node for each in behind)
                 spreads[key] = with_host_problem(hosts, Spread(len(nodes | chosen | lacking), len(lacking)), behind)

@@ -114,6 +114,7 @@ class PolicyInformer(BaseInformer):
             access_keys(keys),
             keys.secrets_version,
             keys.node_labels,
+            keys.stale,
             keys.hosts.root,
         )
         return self.mirror.follow(prefixes, self.hosts.live_rows)

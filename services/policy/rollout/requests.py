@@ -117,7 +117,7 @@ class HostRequests:
     def _decide(self, node: NodeName) -> tuple[Assigned, Assigned] | None:
         """Return a node's assignment before and after a confirmation; None if it needs none."""
         old, state = self.informer.hosts.stored.assigned.get(node), self.informer.hosts.describe(node).state
-        if not (old and old.row.wanted) or state in (HostState.CONFIRMED, HostState.SUSPENDED):
+        if not (old and old.row.wanted) or state in (HostState.CONFIRMED, HostState.UNKNOWN, HostState.SUSPENDED):
             return None
         if state is not HostState.ROLLED_BACK:
             return old, structs.replace(old, row=structs.replace(old.row, author_confirmed=True))

@@ -9,18 +9,19 @@ from msgspec import json
 
 from cilia.concurrency.time_slice import run_sync
 from cilia.contracts.host_policy import VERSION_MARK, ConfirmHosts, HostReport, HostState, ListHosts
+from cilia.contracts.inspection import Spread
 from cilia.contracts.node_labels import NodeLabels
 from cilia.contracts.permissions import of_agent
 from cilia.contracts.realisation import Acknowledgement, WaitKnown
 from cilia.contracts.subjects import Subjects
-from cilia.contracts.tables import Node, PolicyObject, SubjectKey
+from cilia.contracts.tables import Node, PolicyObject, Staleness, SubjectKey
 from cilia.errors import Refused, Unavailable
 from cilia.kvstore import Txn, put
 from cilia.policy.language.parse import parse_policies
 from cilia.replica.marks import Step, put_mark
 from services.policy.config import Config
 from services.policy.hosts.plan import MAX_EARLIER, Planner
-from services.policy.hosts.progress import find_lacking
+from services.policy.hosts.progress import find_lacking, find_unsettled, with_host_problem
 from services.policy.resolution.confirming_nodes import ConfirmingNodeFinder
 from services.policy.rollout import assembly
 from services.policy.rollout.assigner import HostAssigner
@@ -233,6 +234,28 @@ async def test_host_policy_is_not_in_force_while_a_node_keeps_a_deleted_cidr_gro
         await rig.settle()
         host = rig.hosts.describe("n1")
         assert find_lacking(rig.hosts, KEYS.object_key(KEY), ["n1"], {"n1": host}) == [host]
+
+
+@pytest.mark.parametrize("is_rebuilt", [False, True])
+async def test_confirmed_node_is_unknown_while_its_agent_is_away_but_not_when_it_restarts(is_rebuilt: bool) -> None:
+    def problem() -> str:
+        unsettled = run_sync(find_unsettled(rig.hosts, ["n1"]))
+        lacking = find_lacking(rig.hosts, KEYS.object_key(KEY), ["n1"], unsettled)
+        return with_host_problem(rig.hosts, Spread(1, 0), lacking).host_state
+
+    async with leader() as rig:
+        await rig.apply(allow(22))
+        await rig.report_confirmed()
+        row = await rig.join("n1")
+        assert not problem()
+        if not is_rebuilt:
+            rig.etcd.set(KEYS.stale_node("n1"), json.encode(Staleness(1)))
+        await rig.join("n1", is_absent=is_rebuilt)
+        assert (problem(), (await rig.requests.confirm(ConfirmHosts())).confirmed) == ("Unknown", ())
+        seen = rig.hosts.changes
+        rig.etcd.remove(KEYS.stale_node("n1"))
+        assert (await rig.join("n1"), problem()) == (row, "")
+        assert rig.hosts.changes > seen  # which wakes --wait
 
 
 async def test_probation_of_a_dead_agent_counts_as_rolled_back() -> None:
