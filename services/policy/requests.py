@@ -89,7 +89,7 @@ class Requests:
         read = await self._read(request)
         changed = with_warnings(await self.store.apply(read.rows, request), read.warnings)
         changed = await self._check_together(read.policies, changed, request.dry_run)
-        return with_unenforced(changed, read.rows) if request.allow_unenforced else changed
+        return with_unenforced(changed, read) if request.allow_unenforced else changed
 
     async def sync(self, request: SyncPolicies) -> PoliciesChanged:
         """Make an owner's stored policies match its files."""
@@ -156,8 +156,10 @@ def with_warnings(changed: PoliciesChanged, warnings: Mapping[str, tuple[str, ..
     return structs.replace(changed, changes=changes)
 
 
-def with_unenforced(changed: PoliciesChanged, objects: Sequence[PolicyObject]) -> PoliciesChanged:
+def with_unenforced(changed: PoliciesChanged, read: ParsedPolicies) -> PoliciesChanged:
     """Add to each change the policy's fields that have no effect yet."""
-    paths = {object_key(row): decode_object(row).unenforced for row in objects}
+    paths = {
+        object_key(row): read.unenforced.get(object_key(row), ()) + decode_object(row).unenforced for row in read.rows
+    }
     changes = tuple(structs.replace(change, unenforced=paths.get(change.key, ())) for change in changed.changes)
     return structs.replace(changed, changes=changes)

@@ -108,10 +108,34 @@ async def test_confirmed_host_version_survives_a_rollback_and_a_change_of_leader
 async def test_host_policy_is_reported_as_not_enforced_while_the_firewall_is_off(stage: Harness) -> None:
     async with stage.inside("ipam"), stage.inside("identity"), stage.inside("policy"):
         await register(stage.bus, "n1")
-        changed = await call(stage, POLICY_APPLY, ApplyPolicies(POLICY % "0.0.0.0/0"))
+        with pytest.raises(
+            Refused, match=r"invalid: .*spec.nodeSelector: not enforced yet.*--allow-unenforced stores it"
+        ):
+            await call(stage, POLICY_APPLY, ApplyPolicies(POLICY % "0.0.0.0/0"))
+        assert await stage.kvstore.get(Keys(stage.cluster).policy(KEY)) is None
+        changed = await call(stage, POLICY_APPLY, ApplyPolicies(POLICY % "0.0.0.0/0", allow_unenforced=True))
+        assert changed.changes[0].unenforced == ("spec.nodeSelector",)
         assert "the host firewall is off" in changed.changes[0].warnings[0]
         listed = await call(stage, api.POLICY_HOSTS, api.ListHosts(at_least=changed.revision))
         assert (listed.is_enabled, [each.state for each in listed.hosts]) == (False, [HostState.OPEN])
         state, spread = await state_of(stage)
         assert (state.unenforced, spread.host_state) == (("spec.nodeSelector",), "HostFirewallOff")
         assert not (await stage.kvstore.range(Keys(stage.cluster).hosts.root))[0]
+
+
+async def test_host_policy_is_not_in_force_while_a_node_that_it_no_longer_selects_keeps_it(stage: Harness) -> None:
+    async with stage.inside("ipam"), stage.inside("identity"), stage.inside("policy", host_firewall="true"):
+        await register(stage.bus, "n1", has_host_firewall=True)
+        text = POLICY % "0.0.0.0/0"
+        await call(stage, POLICY_APPLY, ApplyPolicies(f"{text}---{text.replace('ssh', 'base')}"))
+        both = await assignment(stage, lambda row: row.wanted)
+        await report(stage, both, HostState.CONFIRMED, both.wanted)
+        for narrowed in (text.replace("n1", "n2"), text.replace("nodeSelector", "endpointSelector")):
+            await call(stage, POLICY_APPLY, ApplyPolicies(narrowed))
+            row = await assignment(stage, lambda row: row.wanted != both.wanted)
+            await report(stage, row, HostState.ROLLED_BACK, both.wanted, "SSH")
+            assert (await wait(stage)).reasons == ("n1: host policy RolledBack: SSH",)
+            state, spread = await state_of(stage)
+            assert (state.stragglers, spread.host_state) == (("n1",), "RolledBack")
+        await report(stage, row, HostState.CONFIRMED, row.wanted)
+        assert ((await wait(stage)).complete, (await state_of(stage))[1].host_state) == (True, "")

@@ -3,7 +3,7 @@
 from typing import Final
 
 from cilia.contracts.host_policy import CONFIRM
-from cilia.policy.engine.rules import Authentication, NamedPort
+from cilia.policy.engine.rules import Authentication, NamedPort, Policy
 from cilia.policy.language.documents import Field, Mapping
 from cilia.policy.language.ports import cilium_ports
 
@@ -38,3 +38,8 @@ def check_confirmation(body: Mapping) -> None:
     value = body.require("metadata").mapping().inner("annotations").get(CONFIRM)
     if value is not None and not value.document.is_stored:
         value.one_of((AUTOMATIC, MANUAL))
+
+
+def node_selector_paths(policy: Policy) -> tuple[str, ...]:
+    """Return the fields of a policy that have no effect while the host firewall is off."""
+    return tuple(f"{rule.path.partition('.')[0]}.nodeSelector" for spec in policy.host_specs for rule in spec.rules[:1])

@@ -2,7 +2,7 @@
 
 import time
 from collections.abc import Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 
 from cilia.contracts.messages import Problem, ProblemCode
 from cilia.contracts.policies import ApplyPolicies, ChangeOfPolicies
@@ -11,6 +11,7 @@ from cilia.diagnostics.telemetry import traceparent
 from cilia.errors import Refused
 from cilia.policy.engine.rules import Policy
 from cilia.policy.errors import BadPolicy
+from cilia.policy.language.hosts import node_selector_paths
 from cilia.policy.language.parse import find_oversized, parse_policies, put_in_shadow
 from cilia.policy.language.warnings import policy_warnings
 from cilia.policy.stored.policies import prefixes_of
@@ -26,8 +27,8 @@ def read_cause(request: ChangeOfPolicies, call: str, author: str) -> ChangeCause
     Raises:
         Refused: One of these texts is invalid. The error names the field.
     """
-    for field, text in (("author", author), ("cause", request.cause), ("message", request.message)):
-        check_text(field, text)
+    for name, text in (("author", author), ("cause", request.cause), ("message", request.message)):
+        check_text(name, text)
     return ChangeCause(
         request.cause or call,
         author,
@@ -44,6 +45,8 @@ class ParsedPolicies:
     rows: list[PolicyObject]
     warnings: dict[str, tuple[str, ...]]
     policies: Sequence[Policy] = ()
+    unenforced: dict[str, tuple[str, ...]] = field(default_factory=dict)
+    """The fields that have no effect because of this cluster's settings, by policy key."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -78,6 +81,7 @@ class PolicyReader:
             raise Refused(Problem(ProblemCode.INVALID, str(error), error.path, error.value)) from error
         if not parsed:
             raise Refused(Problem(ProblemCode.INVALID, f"{request.source or 'the input'} contains no policy", "text"))
+        unenforced = {each.key: self._check_node_selectors(each.policy, request) for each in parsed}
         now, cause = time.time_ns(), traceparent()
         rows = []
         if request.shadow:
@@ -97,6 +101,17 @@ class PolicyReader:
             rows.append(row)
         warnings = {each.key: each.warnings + policy_warnings(each.kind, each.document) for each in parsed}
         for each in parsed:
-            if each.policy.host_specs and not self.has_host_firewall:
+            if unenforced[each.key]:
                 warnings[each.key] += (FIREWALL_OFF,)
-        return ParsedPolicies(rows, warnings, [each.policy for each in parsed])
+        return ParsedPolicies(rows, warnings, [each.policy for each in parsed], unenforced)
+
+    def _check_node_selectors(self, policy: Policy, request: ApplyPolicies) -> tuple[str, ...]:
+        """Return the selectors that have no effect. Raise Refused unless the request allows it."""
+        paths = () if self.has_host_firewall else node_selector_paths(policy)
+        if paths and not request.allow_unenforced:
+            text = (
+                f"{policy.key}: {paths[0]}: not enforced yet, because the host firewall is off (hostFirewall.enabled); "
+                "--allow-unenforced stores it, and then its spec selects nothing"
+            )
+            raise Refused(Problem(ProblemCode.INVALID, text, paths[0]))
+        return paths

@@ -7,6 +7,7 @@ from cilia.contracts.tables import PolicyObject
 from cilia.policy.engine.options import Mode
 from cilia.policy.engine.rules import Selector
 from cilia.policy.language.enforcement import Enforcement
+from cilia.policy.language.hosts import node_selector_paths
 from cilia.policy.language.left_out import LEFT_OUT, read_annotation
 from cilia.policy.language.warnings import MAX_WARNINGS, name_warnings
 from cilia.policy.stored.recovery import load_policy
@@ -34,8 +35,7 @@ def read_traits(row: PolicyObject, *, has_host_firewall: bool = False) -> Traits
     parsed = load_policy(row)
     policy, unenforced = parsed.policy, parsed.unenforced
     if not has_host_firewall:
-        paths = (rule.path.partition(".")[0] for spec in policy.host_specs for rule in spec.rules[:1])
-        unenforced = *(f"{each}.nodeSelector" for each in paths), *unenforced
+        unenforced = node_selector_paths(policy) + unenforced
     holding = {
         Condition.UNREADABLE: bool(parsed.problem),
         Condition.SHADOW: policy.shadow and parsed.enforcement is None,
