@@ -14,6 +14,7 @@
 
 #include "lib/emit/encap.h"
 #include "lib/emit/l3_device.h"
+#include "lib/host/delivery.h"
 #include "lib/host/fast.h"
 #include "lib/host/filter.h"
 
@@ -68,6 +69,14 @@ int host_port(struct __sk_buff *ctx)
 		return TC_ACT_UNSPEC;
 	count(DROP_MARTIAN, HOOK_FROM_UPLINK, ctx->len);
 	return TC_ACT_SHOT;
+}
+
+/* Lookups of listeners and unconnected UDP sockets in the host's network namespace. The kernel
+ * answers a denied packet as if the port were closed. */
+SEC("sk_lookup")
+int host_lookup(struct bpf_sk_lookup *ctx)
+{
+	return admits_lookup(ctx) ? SK_PASS : SK_DROP;
 }
 
 /* Make the flow of a struct host_query the current one; returns its slot, or -1. */

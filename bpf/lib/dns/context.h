@@ -148,6 +148,9 @@ struct dns_context {
 	struct dns_request request;
 	struct event_info info;
 	struct name_candidates candidates;
+	/* socket_of() is running, so host_lookup must hide no socket. The flag is in this map
+	 * because from_uplink can use no further one. */
+	__u64 seeks_socket;
 };
 
 /* Packets may interrupt a program that a process runs, so each process has its own context. */

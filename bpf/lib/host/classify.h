@@ -178,10 +178,15 @@ static __always_inline int open_host_flow(struct __sk_buff *ctx, struct host_con
 
 	begin_host_flow(host, HOST_FLOW_PLAIN);
 	if (!(host->is_leaving ? orient_leaving(ctx, host) : orient_arriving(ctx, host))) {
+		__u32 path = host->is_leaving ? HOST_PATH_LEAVING : HOST_PATH_ARRIVING;
+
+		if (!host->is_leaving && packet->protocol == IPPROTO_UDP) {
+			record_foreign_sender(host, claimed_identity(ctx));
+			path = HOST_PATH_FOREIGN;
+		}
 		/* Only this direction is cached, because a reply may come from the host. */
 		if (!has_opening_flags(packet->tcp_flags))
-			cache_host_flow(ctx, host,
-					host->is_leaving ? HOST_PATH_LEAVING : HOST_PATH_ARRIVING,
+			cache_host_flow(ctx, host, path,
 					host->now + ticks_per_second);
 		return 0;
 	}
@@ -236,6 +241,9 @@ __noinline int classify_host_packet(struct __sk_buff *ctx, struct host_context *
 	if (host->is_leaving &&
 	    (ctx->ingress_ifindex > LOOPBACK_IFINDEX || is_forwarded_by_stack(ctx, packet)))
 		return end < 0 || is_sent_for_host(ctx) ? 0 : track_forwarded(ctx, host);
+	if (!host->is_leaving && (end < 0 || packet->fragment == FRAGMENT_LATER) &&
+	    packet->family && !host_address_of(&packet->destination))
+		record_foreign_sender(host, claimed_identity(ctx)); /* it may be a datagram */
 	if (end < 0)
 		return refuse_unparsed(ctx, host, end);
 	if (packet->fragment == FRAGMENT_LATER)

@@ -7,6 +7,7 @@
 #include <bpf/bpf_helpers.h>
 
 #include "lib/host/flows.h"
+#include "lib/lookup/misplaced.h"
 #include "lib/lookup/route.h"
 #include "lib/parse/tunnel.h"
 #include "lib/policy/forwarded.h"
@@ -20,16 +21,33 @@ __noinline __u32 claimed_identity(struct __sk_buff *ctx)
 	return is_allocated(identity) || identity == IDENTITY_HEALTH ? identity : 0;
 }
 
-/* Return true if packets of a located peer cannot arrive on the current device. */
-static __always_inline bool is_misplaced(struct __sk_buff *ctx, const struct location *peer)
+/* Return true if the route to an address uses the current device. Pods may be routed through a
+ * device that the setting `uplinks` leaves out. */
+__noinline bool is_reverse_path(struct __sk_buff *ctx, const struct address *source)
 {
-	if (peer->ifindex)
-		return peer->ifindex != ctx->ifindex;
-	if (ctx->ifindex == overlay_ifindex)
+	struct bpf_fib_lookup fib __attribute__((aligned(8)));
+	long route;
+
+	if (!source)
 		return false;
-	if (peer->identity == IDENTITY_HOST || (peer->tunnel && !is_switching_path()))
-		return true;
-	return is_pod(peer->identity) && (!is_native || device_role(ctx->ifindex) == DEVICE_BRIDGE);
+	__builtin_memset(&fib, 0, sizeof(fib));
+	fib.ifindex = ctx->ifindex;
+	fib.family = AF_INET6;
+	copy_address((void *)fib.ipv6_dst, source);
+	if (is_ipv4(source)) {
+		fib.family = AF_INET;
+		fib.ipv4_dst = ipv4_of(source);
+	}
+	route = bpf_fib_lookup(ctx, &fib, sizeof(fib), 0);
+	return (route == BPF_FIB_LKUP_RET_SUCCESS || route == BPF_FIB_LKUP_RET_NO_NEIGH) &&
+	       fib.ifindex == ctx->ifindex;
+}
+
+static __always_inline void treat_as_forged(struct host_context *host)
+{
+	host->decision.peer = (struct location){.identity = world_identity(&host->key.remote)};
+	host->is_forged = host->is_transient = true;
+	begin_host_flow(host, HOST_FLOW_PLAIN);
 }
 
 static __always_inline void locate_flow_peer(struct host_context *host)
@@ -50,11 +68,9 @@ __noinline int identify_peer(struct __sk_buff *ctx, struct host_context *host)
 	if (!host->is_leaving && host->flow.direction == POLICY_INGRESS)
 		host->flow.claimed = claimed_identity(ctx);
 	locate_flow_peer(host);
-	if (host->is_leaving || !is_misplaced(ctx, &host->decision.peer))
-		return 0;
-	host->decision.peer = (struct location){.identity = world_identity(&host->key.remote)};
-	host->is_forged = host->is_transient = true;
-	begin_host_flow(host, HOST_FLOW_PLAIN);
+	if (!host->is_leaving && is_misplaced(ctx->ifindex, &host->decision.peer) &&
+	    !(is_routed_pod(&host->decision.peer) && is_reverse_path(ctx, &host->key.remote)))
+		treat_as_forged(host);
 	return 0;
 }
 
@@ -95,6 +111,18 @@ static __always_inline bool can_inspect_host(const struct host_context *host)
 	       (host->decision.result.verdict || find_proxy());
 }
 
+/* Like evaluate_host_flow(), without the rules about names. */
+static __always_inline int lookup_plain_rules(struct host_context *host, __u32 slot)
+{
+	copy_words(&host->other, &host->key, sizeof(host->other));
+	host->other.local_port = host->flow.port;
+	if (host->is_forged) /* only a guard for all addresses applies */
+		__builtin_memset(&host->other.remote.byte[12], 0, 4);
+	if (host->is_forged && host->packet.family == 6)
+		host->other.remote = (struct address){};
+	return lookup_host_flow(&host->decision, &host->other, slot, host->flow.direction);
+}
+
 /* Evaluate `host->flow` for the located peer under the policy in `slot`; returns 0 or a verdict. */
 static __always_inline int evaluate_host_flow(struct host_context *host, __u32 slot, __u32 user)
 {
@@ -103,13 +131,7 @@ static __always_inline int evaluate_host_flow(struct host_context *host, __u32 s
 	struct dns_context *dns;
 	__u32 cookie = 0;
 
-	copy_words(&host->other, &host->key, sizeof(host->other));
-	host->other.local_port = flow->port;
-	if (host->is_forged) /* only a guard for all addresses applies */
-		__builtin_memset(&host->other.remote.byte[12], 0, 4);
-	if (host->is_forged && host->packet.family == 6)
-		host->other.remote = (struct address){};
-	lookup_host_flow(&host->decision, &host->other, slot, flow->direction);
+	lookup_plain_rules(host, slot);
 	if (flow->direction == POLICY_INGRESS)
 		return result->verdict;
 	if (host->key.protocol == IPPROTO_UDP)

@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: (GPL-2.0-only OR BSD-2-Clause) */
 /* Fast path of the host firewall: tunnel frames, forwarded packets, and flows that this CPU has
- * allowed within the last second. It writes nothing. */
+ * allowed within the last second. It changes no flow. */
 #pragma once
 
 #include <linux/bpf.h>
@@ -11,6 +11,7 @@
 #include "lib/base/likely.h"
 #include "lib/ct/entry.h"
 #include "lib/host/flows.h"
+#include "lib/host/foreign.h"
 #include "lib/lookup/encrypted.h"
 #include "lib/parse/ipv4.h"
 
@@ -20,6 +21,7 @@ enum host_path {
 	HOST_PATH_ARRIVING = 1,
 	HOST_PATH_LEAVING = 2,
 	HOST_PATH_FORWARDED = 4, /* leaving, but not sent by the host */
+	HOST_PATH_FOREIGN = 8, /* arriving, while the sender is recorded (lib/host/foreign.h) */
 };
 
 struct host_cached {
@@ -136,11 +138,15 @@ static __always_inline bool headers_pass(struct __sk_buff *ctx, const void *head
 	if (!is_ipv6 && is_tunnel_frame(ctx, &key, is_leaving))
 		return true;
 	is_opening = key.protocol == IPPROTO_TCP && has_opening_flags(l4->tcp_flags);
-	if (is_leaving && ctx->ingress_ifindex > LOOPBACK_IFINDEX)
+	if (is_leaving && ctx->ingress_ifindex > LOOPBACK_IFINDEX) {
+		if (key.protocol == IPPROTO_UDP) /* it was not delivered to the host */
+			take_foreign_packet();
 		return (key.protocol == IPPROTO_TCP && !is_opening) || !is_own_address(source) ||
 		       (!is_opening && is_cached(ctx, &key, HOST_PATH_FORWARDED));
-	return !is_opening &&
-	       is_cached(ctx, &key, is_leaving ? HOST_PATH_LEAVING : HOST_PATH_ARRIVING);
+	}
+	if (!is_opening && is_cached(ctx, &key, is_leaving ? HOST_PATH_LEAVING : HOST_PATH_ARRIVING))
+		return true;
+	return !is_leaving && key.protocol == IPPROTO_UDP && is_cached(ctx, &key, HOST_PATH_FOREIGN) && is_foreign_sender(source, 1);
 }
 
 /* Return true if data starts with an Ethernet header. On a device without one, the sender could put

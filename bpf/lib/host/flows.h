@@ -69,7 +69,8 @@ struct host_context {
 	__u8 is_midway;    /* the flow is older than this packet, but had no entry */
 	__u8 is_transient; /* the packet must leave no state */
 	__u8 is_forged;    /* the source address cannot arrive on this device */
-	__u8 pad[2];
+	__u8 is_foreign;   /* see lib/host/foreign.h */
+	__u8 pad;
 
 	struct nat_key key;
 	struct nat_key other; /* working memory: a variant of `key` */
@@ -89,9 +90,14 @@ struct {
 	__type(value, struct host_context);
 } cilia_host_scratch SEC(".maps");
 
+static __always_inline struct host_context *host_context(__u32 user)
+{
+	return bpf_map_lookup_elem(&cilia_host_scratch, &user);
+}
+
 static __always_inline struct host_context *begin_host_context(__u32 user)
 {
-	struct host_context *host = bpf_map_lookup_elem(&cilia_host_scratch, &user);
+	struct host_context *host = host_context(user);
 
 	if (!host)
 		return NULL;
@@ -111,6 +117,12 @@ static __always_inline __u32 hash_host_key(const struct nat_key *key)
 static __always_inline bool is_before(__u32 now, __u32 until)
 {
 	return until - now - 1 < ticks_per_second;
+}
+
+/* Return true if an entry is younger than `seconds`. Another CPU may have stored a later time. */
+static __always_inline bool is_seen_within(const struct host_flow *flow, __u32 seconds)
+{
+	return coarse_now() + ticks_per_second - flow->seen < (seconds + 1) * ticks_per_second;
 }
 
 /* Copy the entry of `host->key` to `host->flow`; returns false if there is none. */

@@ -13,6 +13,7 @@
 #include "lib/base/address.h"
 #include "lib/base/config.h"
 #include "lib/base/drop_reasons.h"
+#include "lib/dns/context.h"
 #include "lib/lookup/encrypted.h"
 #include "lib/nat/idle.h"
 #include "lib/nat/mapping.h"
@@ -27,8 +28,7 @@
 
 enum socket_kind { SOCKET_NONE, SOCKET_BOUND, SOCKET_CONNECTED };
 
-/* Return the kind of the node's socket that would receive a packet with this reply key. */
-__noinline enum socket_kind socket_of(struct __sk_buff *ctx, const struct nat_key *reply)
+static __always_inline enum socket_kind seek_socket(struct __sk_buff *ctx, const struct nat_key *reply)
 {
 	struct bpf_sock_tuple tuple = {};
 	__u32 bytes = sizeof(tuple.ipv6);
@@ -65,6 +65,20 @@ __noinline enum socket_kind socket_of(struct __sk_buff *ctx, const struct nat_ke
 	peer = socket->dst_port;
 	bpf_sk_release(socket);
 	return peer ? SOCKET_CONNECTED : SOCKET_BOUND;
+}
+
+/* Return the kind of the node's socket that would receive a packet with this reply key. */
+__noinline enum socket_kind socket_of(struct __sk_buff *ctx, const struct nat_key *reply)
+{
+	struct dns_context *shared = has_host_firewall ? dns_context(DNS_FOR_PACKETS) : NULL;
+	enum socket_kind kind;
+
+	if (shared)
+		shared->seeks_socket = true;
+	kind = seek_socket(ctx, reply);
+	if (shared)
+		shared->seeks_socket = false;
+	return kind;
 }
 
 static __always_inline bool has_socket(struct __sk_buff *ctx, const struct nat_key *reply)

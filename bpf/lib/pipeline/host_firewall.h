@@ -10,7 +10,9 @@
 
 #include "lib/base/config.h"
 #include "lib/base/mark.h"
+#include "lib/lookup/misplaced.h"
 #include "lib/pipeline/stage.h"
+#include "lib/policy/forwarded.h"
 #include "lib/policy/host.h"
 #include "lib/trace/drop.h"
 
@@ -54,6 +56,9 @@ __noinline enum frontend_access check_frontend(struct __sk_buff *ctx, struct pip
 	locate_host_peer(&flow->remote, &decision->peer);
 	if (state->packet.hook == HOOK_FROM_OVERLAY && is_allocated(state->packet.identity))
 		decision->peer.identity = state->packet.identity;
+	if (state->packet.hook == HOOK_FROM_UPLINK && is_pod(decision->peer.identity) &&
+	    is_misplaced(ctx->ifindex, &decision->peer))
+		decision->peer = (struct location){.identity = world_identity(&flow->remote)};
 	verdict = lookup_host_flow(decision, flow, decision->slots.enforced, POLICY_INGRESS);
 	describe_host_decision(decision, &state->saved_info, false);
 	if (verdict) {

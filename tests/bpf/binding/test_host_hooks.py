@@ -29,6 +29,7 @@ class Node:
         self.devices = NodeDevices(0, 0, 0, (uplink,), 1500)
         self.hooks = HostHooks(pins, BLOCKS)
         self.hooks.is_wanted = True
+        self.filtered: list[set[int]] = []
         run("ip link add lxc1 type veth peer name lxc2")
         control.bind_to_blocks(index_of("lxc1"), BLOCKS)
         for block in BLOCKS:
@@ -54,6 +55,7 @@ def node(loaded: LoadedObject, pins: Path, monkeypatch: pytest.MonkeyPatch) -> I
         programs = {name: other.program(each) for name, each in names.items()}
         monkeypatch.setattr(host_hooks, "load_auxiliary", lambda *_: replace(other, programs=programs))
         made = Node(uplink, loaded, pins, control)
+        monkeypatch.setattr(host_hooks, "ensure_lookup", lambda _objects, _pins, each: made.filtered.append(each))
         with closing(made.hooks):
             yield made
 
@@ -97,4 +99,5 @@ def test_programs_move_to_the_bridge_when_a_device_becomes_its_port(node: Node) 
     run("ip link set two master br0")
     assert node.repair(has_links=False) == []
     assert (node.filters("br0"), node.filters("two")) == (before, [[node.program(HOST_PORT)], []])
+    assert [each - {index_of("lo"), node.uplink} for each in node.filtered] == [{index_of("two")}, {index_of("br0")}]
     assert node.filters("lo") == [[], []]

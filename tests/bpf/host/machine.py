@@ -18,6 +18,7 @@ from cilia.datapath.raw_map import RawMap
 from laboratory.datapath import rig
 from laboratory.datapath.namespace import Namespace
 from laboratory.datapath.rig import EGRESS, GATEWAY, INGRESS, NODE, NODE6, OTHER_NODE, W6, A, Pod, W
+from services.agent.datapath.loader.host_lookup import ensure_lookup
 from tests.bpf.datapath.test_traffic import move
 
 CONFIRMED, TRIAL = Pod("", 5005, slot=5), Pod("", 5006, slot=6)
@@ -72,6 +73,7 @@ class Machine:
         move(node, A, self.pod, GATEWAY)
         configure(self.inside, f"route add {A.address} dev lxc1", "route add 10.2.0.0/24 dev overlay")
         configure(self.world, f"address add {OTHER_NODE} dev beyond")
+        self._filtered: list[int] = []
         for device, kind in (("uplink", "uplink"), ("lxc1", "pod"), ("overlay", "overlay")):
             self.attach(device, f"from_{kind}", f"to_{kind}")
 
@@ -91,6 +93,13 @@ class Machine:
             for priority, name in enumerate(filter(None, names), 1):
                 options = {"fd": programs[name].fileno(), "name": name, "direct_action": True}
                 netlink.tc("add-filter", "bpf", index, parent=parent, prio=priority, **options)
+        if ingress != "from_pod":
+            self._filtered.append(index)
+        self.attach_lookup()
+
+    def attach_lookup(self) -> bool:
+        with self.inside.inside():
+            return ensure_lookup(self.objects, self.pins, self._filtered)
 
     def reset(self) -> None:
         """Enforce a version that denies everything. Pod A's own policy allows everything."""

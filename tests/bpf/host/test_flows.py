@@ -5,9 +5,10 @@ import time
 
 import pytest
 
-from cilia.abi.enums import DropReason, EventKind, GuardPeer, MatchBits
+from cilia.abi import maps
+from cilia.abi.enums import DeviceRole, DropReason, EventKind, GuardPeer, MatchBits
 from cilia.abi.offsets import PolicySlotOffset
-from cilia.abi.structs import HostQuery
+from cilia.abi.structs import Device, HostQuery
 from cilia.contracts.tables import PrefixRow
 from laboratory.datapath import rig
 from laboratory.datapath.packets import echo, tcp, udp
@@ -103,6 +104,34 @@ def test_pod_address_from_outside_has_no_identity_guard_or_flow(machine):
     machine.guard(INGRESS, 0, 0, "10.0.0.0/8")
     assert [machine.arrives(udp(A, HOST), device) for device in ("lxc1", "lxc1", "uplink", "lxc1")] == [1, 1, 0, 1]
     assert not machine.arrives(udp(R, HOST))
+
+
+@pytest.mark.parametrize("is_strict", [False, True])
+def test_routed_pod_has_its_identity_only_on_uplinks_and_on_its_route(machine, monkeypatch, is_strict):
+    def arrives():
+        machine.forget()
+        return machine.arrives(udp(R, HOST))
+
+    machine.allow(INGRESS, peer=R.identity)
+    encryption = {"wireguard_port": 51871, "encrypts": 1, "is_strict": 1} if is_strict else {}
+    with machine.load(is_native=1, **encryption) as native, native.map(maps.DEVICES) as devices:
+        monkeypatch.setattr(machine, "objects", native)
+        for role in DeviceRole:
+            devices.update(machine.node.devices["uplink"], Device(bytes(16), bytes(16), role, 0))
+            assert arrives() == (role is DeviceRole.UPLINK and not is_strict)
+        devices.delete(machine.node.devices["uplink"])
+        configure(machine.inside, f"route add {R.address} dev uplink")
+        assert arrives() != is_strict
+        configure(machine.inside, f"route delete {R.address}")
+
+
+def test_pod_address_from_outside_has_no_identity_at_a_frontend(machine):
+    frontend = TCPS[0].frontend
+    set_services(machine.node.objects, service_view([A.address]))
+    machine.allow(INGRESS, peer=R.identity)
+    machine.node.run("from_uplink", tcp(R, Pod(frontend.address, 0), 41001, frontend.port, "S"), "uplink")
+    assert machine.await_drop(41001).identity == (WORLD, rig.HOST)
+    set_services(machine.node.objects)
 
 
 @pytest.mark.parametrize("prefix", ["198.51.100.7/32", "198.51.100.0/24"])

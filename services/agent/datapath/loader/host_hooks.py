@@ -24,6 +24,7 @@ from services.agent.config import Config
 from services.agent.datapath.loader.attachments import HOST_LINK, AttachPoint, attach_points, drop_link
 from services.agent.datapath.loader.datapath import HOST_OBJECT, load_auxiliary
 from services.agent.datapath.loader.devices import NET, NodeDevices
+from services.agent.datapath.loader.host_lookup import HOST_LOOKUP, LOOKUP_PIN, ensure_lookup
 from services.agent.datapath.loader.uplinks import POD_DEVICE, carries_traffic
 from services.agent.datapath.netlink import queries
 
@@ -95,12 +96,20 @@ class HostHooks:
         before, faults, errors = self._attached, [], []
         try:
             self.objects = self.objects or self._load(config, devices)
-            for point, error in self._attach_all(self.objects, devices, has_links):
+            with RtNetlink() as netlink:
+                links = queries.read_links(netlink)
+            points = host_points(links)
+            filtered = {point.ifindex for point in points if point.program == HOST_INGRESS}
+            filtered.update(index for index, link in links.items() if not carries_traffic(link))  # such as a VRF
+            for point, error in self._attach_all(self.objects, points, devices, has_links=has_links):
                 place = "the pods' tc block" if point.ifindex == _BLOCK else queries.device_name(point.ifindex)
                 if error:
                     errors.append(f"{place}: {error}")
+                    filtered.discard(point.ifindex)
                 elif point in before:
                     faults.append(f"{point.program} on {place} was missing or out of order")
+            if ensure_lookup(self.objects, self._pins, filtered) and before:
+                faults.append(f"{HOST_LOOKUP} was missing")
         except (DatapathError, OSError) as failure:
             errors.append(str(failure))
         text = f"failed to attach the host firewall, will retry: {errors[0]}" if errors else ""
@@ -143,12 +152,14 @@ class HostHooks:
             (self._pins / name).unlink(missing_ok=True)
 
     def _attach_all(
-        self, objects: LoadedObject, devices: NodeDevices, has_links: bool
+        self, objects: LoadedObject, points: list[AttachPoint], devices: NodeDevices, *, has_links: bool
     ) -> Iterator[tuple[AttachPoint, str]]:
         """Yield the points that had to be attached, each with its error."""
-        with RtNetlink() as netlink:
-            points = host_points(queries.read_links(netlink))
-        points += AttachPoint(HOST_EGRESS, Side.EGRESS, _BLOCK), AttachPoint(HOST_INGRESS, Side.INGRESS, _BLOCK)
+        points = [
+            *points,
+            AttachPoint(HOST_EGRESS, Side.EGRESS, _BLOCK),
+            AttachPoint(HOST_INGRESS, Side.INGRESS, _BLOCK),
+        ]
         main = {(each.ifindex, each.side): each for each in attach_points(devices)}
         with TrafficControl() as control:
             for point in points:
@@ -216,7 +227,8 @@ def _is_behind_main(filters: Sequence[Filter]) -> bool:
 def drop_host_hooks(pins: Path, control: TrafficControl, wanted: Collection[AttachPoint] = ()) -> None:
     """Remove the host firewall's links and filters from the devices, except the wanted ones."""
     for pin in set(pins.glob(f"{HOST_LINK}*")).difference(pins / point.pin for point in wanted):
-        drop_link(pin)
+        if not (wanted and pin.name == LOOKUP_PIN):
+            drop_link(pin)
     kept = {(point.ifindex, point.side) for point in wanted}
     for ifindex, blocks in control.bound_blocks().items():
         for side in () if any(blocks) else Side:
