@@ -36,6 +36,7 @@ enum guard_peer {
 	GUARD_PEER_PODS = 2,       /* pods and health endpoints of the local cluster */
 	GUARD_PEER_LOCAL_PODS = 3, /* all of cilia_endpoints */
 	GUARD_PEER_UNHELD = 4,     /* for pods: a server on another node that no hold covers */
+	GUARD_PEER_NAME = 8,       /* a part of a DNS name; see lib/dns/guarded.h */
 };
 
 enum host_constant {

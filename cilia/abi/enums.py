@@ -317,6 +317,7 @@ class GuardPeer(IntEnum):
     PODS = 2
     LOCAL_PODS = 3
     UNHELD = 4
+    NAME = 8
 
 
 class Hook(IntEnum):

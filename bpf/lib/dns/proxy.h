@@ -16,6 +16,7 @@
 #include "lib/ct/entry.h"
 #include "lib/ct/key.h"
 #include "lib/dns/context.h"
+#include "lib/dns/guarded.h"
 #include "lib/dns/host_proxy.h"
 #include "lib/dns/inspect.h"
 #include "lib/parse/cursor.h"
@@ -115,7 +116,7 @@ __noinline bool begin_host_request(struct dns_context *dns)
 	if (!begin_inspection(dns, &dns->packet, &dns->info))
 		return false;
 	if (proxied->is_guarded)
-		dns->plain = (struct policy_result){};
+		apply_dns_guard(dns, !dns->request.is_answer);
 	return true;
 }
 

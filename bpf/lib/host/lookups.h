@@ -9,6 +9,7 @@
 
 #include "lib/base/mark.h"
 #include "lib/dns/datagram.h"
+#include "lib/dns/guarded.h"
 #include "lib/dns/inspect.h"
 #include "lib/emit/l3_device.h"
 #include "lib/host/flows.h"
@@ -68,9 +69,9 @@ __noinline int inspect_host_datagram(struct __sk_buff *ctx, struct host_context 
 		return host->decision.query.version.has_names && !host->decision.is_exempt
 			   ? -DROP_POLICY_NOT_READY
 			   : 0;
-	if (host->decision.is_exempt)
-		dns->plain = (struct policy_result){};
 	load_datagram(ctx, packet, dns, packet->fragment, host->end - packet->offset);
+	if (host->decision.is_exempt)
+		apply_dns_guard(dns, host->is_leaving);
 	dns->now_ns = bpf_ktime_get_ns();
 	outcome = host->is_leaving ? inspect_query(dns, packet) : inspect_answer(dns, packet);
 	if (host->decision.is_exempt && outcome == DNS_OUTCOME_NO_ROOM)

@@ -16,6 +16,7 @@ from cilia.contracts.host_policy import GuardedFlow, Host, HostFirewall, HostSta
 from cilia.contracts.identities import is_remote_node
 from cilia.contracts.ids import Identity
 from cilia.contracts.node_labels import HOSTNAME_LABEL
+from cilia.dns.resolv_conf import DNS_PORT
 from cilia.policy.engine.engine import Engine
 from cilia.policy.engine.hosts import selects_node
 from cilia.policy.engine.peer_classes import HOST
@@ -31,6 +32,7 @@ MAX_ADDRESSES: Final = 16
 """Number of a workload's addresses that are compared with guarded flows."""
 OWN_PODS: Final = GuardedFlow("the node's own pods", True, 0, None, PeerClass.LOCAL_PODS)
 """The only guarded flow that is known without the node's agent."""
+GUARDED_DNS: Final = "if DNS rules select this resolver, only their names and those of the node's servers pass"
 
 
 class UnknownVersion(PolicyError):
@@ -180,7 +182,8 @@ def explain_host(
     find = partial(find_guard, egress=egress, protocol=packet.protocol, port=packet.port, classes=classes)
     guards = [find((*(firewall.guards or ()), OWN_PODS), address=each) for each in addresses or [""]]
     if all(guards) and guards[0]:
-        return passing(VerdictReason.NOT_ENFORCED, guard=guards[0].name)
+        is_dns = egress and packet.port == DNS_PORT
+        return passing(VerdictReason.NOT_ENFORCED, guard=guards[0].name, notes=(GUARDED_DNS,) if is_dns else ())
     subject = host_subject(node, firewall.labels.get(HOSTNAME_LABEL, ""))
     evaluator, packet = HostEvaluator(engine, firewall.rules), replace(packet, request=None)
     peer = evaluator.relabel(peer)

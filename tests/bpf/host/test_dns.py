@@ -5,6 +5,8 @@ import select
 import socket
 import struct
 import time
+from contextlib import closing
+from ipaddress import ip_network
 from pathlib import Path
 
 import pytest
@@ -15,11 +17,13 @@ from scapy.layers.inet import IP, UDP
 from cilia.abi import maps
 from cilia.abi.enums import DeviceRole, DnsOutcome, L3Kind
 from cilia.abi.structs import Device, DnsProxy, DnsRequest
+from cilia.contracts.host_policy import GuardedFlow
 from laboratory.datapath import rig
 from laboratory.datapath.namespace import Namespace
 from laboratory.datapath.packets import sent, tcp
 from laboratory.datapath.rig import EGRESS, INGRESS, NODE, NODE6, W6, A, Pod, W, mapped
 from laboratory.dns.scene import dns_rule, open_scene, record, response, to_fqdns, wire
+from services.agent.security.host_firewall.maps import FirewallMaps
 from tests.bpf.host.machine import CONFIRMED, HOST, SECONDS, configure, open_socket
 
 TARGET = Pod("198.18.0.1", rig.WORLD)
@@ -81,13 +85,30 @@ def test_udp_lookup_is_filtered_and_allows_its_address(machine, scene, own, plac
     assert [machine.leaves(tcp(HOST, TARGET, 40000, 443, flags)) for flags in "AS"] == [True, False]
 
 
-def test_guarded_resolver_is_not_filtered(machine):
+def guard(machine, resolver, name):
+    with closing(FirewallMaps(machine.node.objects, names=lambda: [name.encode()])) as written:
+        written.write_guards(GuardedFlow("DNS", True, protocol, 53, str(ip_network(resolver))) for protocol in (6, 17))
+
+
+@pytest.mark.parametrize("server", ["nats", "sixteen-bytes.io", ".".join(["n" * 60] * 4)], ids=len)
+def test_dns_rules_restrict_a_guarded_resolver_except_for_the_names_of_servers(machine, server):
+    guard(machine, W.address, server)
+    names = ["a.test", server.upper(), "b.test", f"x.{server}", f"{server}.x", server[:-1]]
+    passed = [each for each in names if machine.leaves(sent(HOST, W, UDP(sport=4000), wire(make_query(each, "A"))))]
+    assert passed == names[:2]
+
+
+def test_guarded_resolver_is_not_filtered_without_a_dns_rule(machine):
+    rig.empty(machine.node.policy)
     machine.guard(EGRESS, 17, 53, W.address)
     assert machine.leaves(sent(HOST, W, UDP(sport=4000), wire(DENIED)))
 
 
 @SERVERS
-def test_tcp_lookup_passes_through_the_proxy(machine, proxy, own, place, address):
+@pytest.mark.parametrize("is_guarded", [False, True])
+def test_tcp_lookup_passes_through_the_proxy(machine, proxy, own, place, address, is_guarded):
+    if is_guarded:
+        guard(machine, address, "nats")
     with (
         open_socket(proxy, address, 53) as listener,
         open_socket(getattr(machine, place), address, 53) as server,
@@ -108,6 +129,7 @@ def test_tcp_lookup_passes_through_the_proxy(machine, proxy, own, place, address
             return machine.node.objects.program("inspect_dns").test_run(request.pack() + wire(message)).retval
 
         assert (inspect(DENIED), inspect(ALLOWED)) == (DnsOutcome.DENIED, DnsOutcome.QUERY)
+        assert inspect(make_query("nats", "A")) == (DnsOutcome.QUERY if is_guarded else DnsOutcome.DENIED)
         assert inspect(ANSWER, True) == DnsOutcome.ANSWER
     assert machine.leaves(tcp(HOST, TARGET, dport=443))
 

@@ -1,4 +1,4 @@
-"""Attaches host_lookup, which evaluates what the devices' programs miss (bpf/lib/host/delivery.h)."""
+"""Attaches host_lookup, which checks what the devices' programs miss (bpf/lib/host/delivery.h)."""
 
 import errno
 import os

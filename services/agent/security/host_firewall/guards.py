@@ -1,6 +1,7 @@
 """Computes the guarded flows: those that the cluster needs, and no host policy can deny. No I/O."""
 
 from collections.abc import Iterable, Iterator
+from contextlib import suppress
 from ipaddress import ip_network
 from itertools import chain, product
 from socket import IPPROTO_ICMP, IPPROTO_ICMPV6, IPPROTO_TCP, IPPROTO_UDP
@@ -44,6 +45,7 @@ class Surroundings(Struct, frozen=True, kw_only=True):
     addresses: dict[str, tuple[str, ...]] = {}
     """The recent addresses of the servers that have host names."""
     resolvers: tuple[str, ...] = ()
+    search_domains: tuple[str, ...] = ()
     api_servers: tuple[Server, ...] = ()
     api_frontends: tuple[Server, ...] = ()
     own_api_ports: tuple[int, ...] = ()
@@ -67,6 +69,15 @@ def guarded_flows(config: Config, around: Surroundings) -> tuple[GuardedFlow, ..
         [GuardedFlow("the node's own pods", True, 0, None, PeerClass.LOCAL_PODS.value)],
     )
     return tuple(dict.fromkeys(flows))
+
+
+def guarded_names(around: Surroundings) -> set[bytes]:
+    """Return the names that a lookup of the servers may ask for, which DNS rules cannot deny."""
+    names = set()
+    for host, domain in product(around.addresses, ("", *around.search_domains)):
+        with suppress(UnicodeError):  # such a name cannot be looked up
+            names.add(f"{host}.{domain}".rstrip(".").encode("idna").lower())
+    return names
 
 
 def _control_plane(config: Config, around: Surroundings, joining: Iterable[str]) -> Iterator[GuardedFlow]:

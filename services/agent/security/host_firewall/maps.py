@@ -3,6 +3,7 @@
 from collections.abc import Callable, Iterable
 from socket import IPPROTO_TCP, IPPROTO_UDP
 from typing import Final
+from zlib import crc32
 
 from cilia.abi import maps
 from cilia.abi.enums import GuardPeer, HostConstant, PolicyDirection
@@ -14,6 +15,7 @@ from services.agent.datapath.change import ChangeCounter
 from services.agent.security.host_firewall.guards import Server
 
 _CLASSES: Final = {each.value: GuardPeer[each.name] for each in PeerClass}
+_NAME_PART_BYTES: Final = 16
 _DHCP_SOURCE_PORTS: Final = {67: 68, 68: 67, 547: 546}
 """These guards are open to any address, so they require the source port too."""
 
@@ -23,10 +25,16 @@ class FirewallMaps:
 
     Args:
         api_servers: Returns the servers that held pods may reach, even from an open node.
+        names: Returns the guarded DNS names.
     """
 
-    def __init__(self, objects: LoadedObject, api_servers: Callable[[], Iterable[Server]] = tuple) -> None:
-        self._api_servers = api_servers
+    def __init__(
+        self,
+        objects: LoadedObject,
+        api_servers: Callable[[], Iterable[Server]] = tuple,
+        names: Callable[[], Iterable[bytes]] = tuple,
+    ) -> None:
+        self._api_servers, self._names = api_servers, names
         self._state, self._guards = objects.map(maps.HOST_STATE), objects.map(maps.HOST_GUARDS)
         self._change = ChangeCounter(objects)
 
@@ -53,6 +61,8 @@ class FirewallMaps:
     def write_guards(self, guards: Iterable[GuardedFlow]) -> bool:
         """Add the new guards, and then delete the old ones. Return True if any differed."""
         wanted, found = dict(map(_pack_guard, guards)), dict(self._guards.items())
+        for name in self._names() if wanted else ():
+            wanted |= _pack_name(name)
         wanted |= dict.fromkeys(map(_pack_unheld, self._api_servers()), 0)
         if wanted == found:
             return False
@@ -60,6 +70,16 @@ class FirewallMaps:
             self._guards.update_many(wanted.items() - found.items())
             self._guards.delete_many(found.keys() - wanted.keys())
         return True
+
+
+def _pack_name(name: bytes) -> dict[HostGuardKey, int]:
+    """Return the chain of entries that bpf/lib/dns/guarded.h describes."""
+    entries, link = {}, 0
+    for start in range(0, len(name) + 1, _NAME_PART_BYTES):
+        part = name[start : start + _NAME_PART_BYTES].ljust(_NAME_PART_BYTES, b"\0")
+        key = HostGuardKey(HostConstant.GUARD_BITS + HOST_BITS, 0, 0, link, GuardPeer.NAME, part)
+        entries[key] = link = crc32(part, link) % 0xFFFF + 1
+    return entries
 
 
 def _pack_guard(guard: GuardedFlow) -> tuple[HostGuardKey, int]:

@@ -19,7 +19,7 @@ from services.agent.config import Config
 from services.agent.datapath.kernel import Kernel
 from services.agent.datapath.loader.host_hooks import OFF_FILE
 from services.agent.security.host_firewall.connections import probe_servers, read_clients
-from services.agent.security.host_firewall.guards import BUS, ETCD, ISSUER, Server, guarded_flows
+from services.agent.security.host_firewall.guards import BUS, ETCD, ISSUER, Server, guarded_flows, guarded_names
 from services.agent.security.host_firewall.maps import FirewallMaps
 from services.agent.security.host_firewall.probation import CutSession, Objection, Probation, Trial, find_objection
 from services.agent.security.host_firewall.saved import Saved, write_saved
@@ -54,7 +54,9 @@ class FirewallReconciler:
     ) -> None:
         self._config, self._kernel, self._versions, self._around, self._own = config, kernel, versions, around, own
         self._saved = saved
-        self._maps = FirewallMaps(kernel.objects, lambda: around.current.api_servers)
+        self._maps = FirewallMaps(
+            kernel.objects, lambda: around.current.api_servers, lambda: guarded_names(around.current)
+        )
         self._guards = around.current, guarded_flows(config, around.current)
         self.off_file = Path(config.state_directory) / OFF_FILE
         self.obstacle = self.disk_error = ""

@@ -117,7 +117,8 @@ class SurroundingsWatch:
         if not self._bus.connected:  # the servers that NATS has announced may be the only ones left
             servers.update(each for each in self.current.servers if each.name == BUS)
         known = {each.host: self.current.addresses.get(each.host, ()) for each in servers if not _is_address(each.host)}
-        self._update(servers=tuple(sorted(servers)), addresses=known, resolvers=read_resolvers() if known else ())
+        resolvers, domains = (read_resolvers(), read_search_domains()) if known else ((), ())
+        self._update(servers=tuple(sorted(servers)), addresses=known, resolvers=resolvers, search_domains=domains)
         found = await asyncio.gather(*(_look_up(name, earlier) for name, earlier in known.items()))
         self._update(addresses=dict(zip(known, found, strict=True)))
         self._has_servers = True
@@ -151,12 +152,20 @@ async def _look_up(name: str, earlier: tuple[str, ...]) -> tuple[str, ...]:
 
 def read_resolvers(files: Iterable[Path] = RESOLVER_FILES) -> tuple[str, ...]:
     """Return the host's DNS servers, including those behind systemd-resolved."""
-    found: set[str] = set()
+    return tuple(sorted(filter(_is_address, {values[0] for values in _read_option(files, "nameserver")})))
+
+
+def read_search_domains(files: Iterable[Path] = RESOLVER_FILES) -> tuple[str, ...]:
+    """Return the domains that a lookup may append. The default is that of the host's own name."""
+    found = {socket.gethostname().partition(".")[2]}.union(*_read_option(files, "search", "domain"))
+    return tuple(sorted(found - {"", "."}))
+
+
+def _read_option(files: Iterable[Path], *names: str) -> Iterator[list[str]]:
     for file in files:
         with suppress(OSError):
             lines = map(str.split, file.read_text(errors="replace").splitlines())
-            found.update(words[1] for words in lines if len(words) > 1 and words[0] == "nameserver")
-    return tuple(sorted(filter(_is_address, found)))
+            yield from (words[1:] for words in lines if len(words) > 1 and words[0] in names)
 
 
 def _is_address(host: str) -> bool:
