@@ -2,7 +2,8 @@
 /* The check at the socket lookup, for packets that host_ingress has not evaluated: those from a
  * device without the programs, and datagrams that netfilter has translated (lib/host/foreign.h).
  *
- * The kernel also looks up sockets for GRO and ICMP errors, so this code stores no flow. */
+ * The kernel also looks up sockets for GRO and ICMP errors, so this code stores no flow. Behind the
+ * VXLAN device, GRO passes a part of the tunnel key as the device's index. */
 #pragma once
 
 #include <linux/bpf.h>
@@ -57,6 +58,8 @@ __noinline bool is_unevaluated(struct host_context *host, __u32 ifindex, __u32 h
 	if (!host)
 		return false;
 	key = &host->key;
+	if (is_local(&key->local)) /* GRO, for a pod */
+		return false;
 	if ((has_programs || is_local_at(&key->remote, ifindex)) &&
 	    (key->protocol != IPPROTO_UDP || !is_foreign_sender(&key->remote, FOREIGN_SECONDS)))
 		return false;
@@ -108,8 +111,8 @@ __noinline int report_lookup(struct host_context *host, __u32 ifindex, __u32 rea
 	return 0;
 }
 
-/* Return true if a lookup is for a delivery to the host, and not GRO's for a forwarded packet. */
-__noinline bool is_delivery(const struct nat_key *key, __u32 has_programs)
+/* Return true if a lookup is known to be for a delivery to the host, and not for GRO. */
+__noinline bool is_delivery(const struct nat_key *key)
 {
 	const struct host_context *latest = host_context(DNS_FOR_PACKETS);
 
@@ -117,8 +120,7 @@ __noinline bool is_delivery(const struct nat_key *key, __u32 has_programs)
 		return false;
 	return key->protocol == IPPROTO_TCP ||
 	       ((is_own_address(&key->local) || is_loopback(&key->local)) &&
-		(!has_programs ||
-		 (is_same_address(&latest->key.remote, &key->remote) && take_foreign_packet())));
+		is_same_address(&latest->key.remote, &key->remote) && take_foreign_packet());
 }
 
 static __always_inline bool is_for_tunnel(const volatile struct bpf_sk_lookup *ctx)
@@ -153,7 +155,7 @@ static __always_inline bool admits_lookup(const volatile struct bpf_sk_lookup *c
 		return true;
 	identify_sender(host, ifindex);
 	verdict = lookup_plain_rules(host, read_host_slots(NULL));
-	if ((verdict || host->decision.result.audited) && is_delivery(&host->key, has_programs))
+	if ((verdict || host->decision.result.audited) && is_delivery(&host->key))
 		report_lookup(host, ifindex, -verdict);
 	return !verdict;
 }
