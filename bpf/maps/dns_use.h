@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: (GPL-2.0-only OR BSD-2-Clause) */
-/* Which cached DNS names have flows, and which server answered for an observed name.
+/* Which cached DNS names have flows, and which server answered for them.
  *
  * No address of a name expires while the name is in use, because an application may turn to any
  * address that it once received. A use begins with a flow. It ends only when the agent's conntrack
@@ -18,7 +18,8 @@
 #include "maps/address.h"
 #include "maps/dns_cache.h"
 
-/* An observed name has a record for each server, so no server can add to another's answers. */
+/* An observed name has a record for each server, so no server can add to another's answers. All
+ * servers share a trusted name's record, whose `port` is 0 unless one of them gave all answers. */
 struct dns_server {
 	struct address address; /* all zero for a pod whose own identity is known */
 	__u32 identity;         /* at the time of the answer */

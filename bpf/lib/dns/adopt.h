@@ -14,10 +14,16 @@
 #include "lib/dns/server.h"
 #include "lib/lookup/policy.h"
 
+/* Find the DNS rules for the server of `dns->name_id`; returns false if there is none. */
+static __always_inline bool find_server_rules(struct dns_context *dns)
+{
+	return identify_server(dns) && find_dns_rules(dns);
+}
+
 /* Return true if the policy of `dns->query` adopts the observed name `dns->name_id`. */
 static __always_inline bool is_adopted(struct dns_context *dns)
 {
-	if (!identify_server(dns) || !find_dns_rules(dns))
+	if (!find_server_rules(dns))
 		return false;
 	dns->plain = (struct policy_result){};
 	if (!lookup_policy(&dns->query, &dns->plain, NULL))
@@ -25,15 +31,16 @@ static __always_inline bool is_adopted(struct dns_context *dns)
 	return dns->plain.is_default && load_name(dns) && match_name(dns);
 }
 
-/* Reject a candidate if it is an observed name that is not adopted. */
+/* Reject a candidate if it is an observed name that is not adopted. Mark it if its server has
+ * become an administrator's resolver. */
 static long check_candidate(__u32 index, struct dns_loop *loop)
 {
 	struct dns_context *dns = loop->dns;
 
 	select_candidate(dns, index);
-	if (dns->pod.is_trusted)
+	if (dns->pod.is_trusted && !find_server_rules(dns))
 		return LOOP_CONTINUE;
-	if (!is_adopted(dns))
+	if (!dns->pod.is_trusted && !is_adopted(dns))
 		dns->candidates.id[bounded(index, DNS_SEARCH_NAMES)] = 0;
 	else if (dns->is_admin_resolver)
 		dns->candidates.id[bounded(index, DNS_SEARCH_NAMES)] |= ADOPTED_FROM_RESOLVER;

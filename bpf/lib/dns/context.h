@@ -116,7 +116,8 @@ struct name_candidates {
 	__u32 extend_to; /* addresses that are found expire no earlier than this */
 	__u32 count;
 	__u32 observed;                  /* how many of them are observed names */
-	__u32 for_domain_names;          /* only those from an administrator's resolver count */
+	__u16 has_skipped;               /* `for_domain_names` has excluded one of them */
+	__u16 for_domain_names;          /* only those from an administrator's resolver count */
 	__u64 id[DNS_SEARCH_NAMES];      /* with flags of name_lookup.h; 0: rejected */
 	__u32 expires[DNS_SEARCH_NAMES]; /* of the address under that name */
 };

@@ -116,8 +116,7 @@ static __always_inline enum dns_outcome inspect_answer(struct dns_context *dns,
 		return outcome;
 	if (packet->protocol == IPPROTO_UDP && !close_query(dns, packet))
 		return DNS_OUTCOME_UNSOLICITED;
-	if (!dns->pod.is_trusted)
-		describe_server(dns, &packet->source);
+	describe_server(dns, &packet->source);
 	return outcome == DNS_OUTCOME_ANSWER && !learn_addresses(dns) ? DNS_OUTCOME_NO_ROOM
 								      : outcome;
 }

@@ -106,8 +106,7 @@ static long store_name(__u32 step, struct dns_loop *loop)
 		dns->name_id = (mix_hash(dns->now_ns, bpf_get_prandom_u32()) | 1) << 25 |
 			       origin_of_answer(dns) | probed_set(dns, dns->search.distance) << 8 |
 			       dns->search.way;
-		if (!dns->pod.is_trusted)
-			store_server(dns);
+		store_server(dns);
 		memory_barrier();
 		name->id = dns->name_id;
 	}
@@ -115,6 +114,7 @@ static long store_name(__u32 step, struct dns_loop *loop)
 		name->expires = dns->expires;
 	dns->name_id = name->id;
 	dns->name_addresses = name->addresses;
+	forget_other_server(dns);
 	return LOOP_BREAK;
 }
 

@@ -17,7 +17,7 @@
 
 /* Marks the ID of a name of the observed cache, where IDs of both caches are mixed. */
 #define OBSERVED_NAME 0x80ULL
-/* Marks an observed candidate whose server is now an administrator's resolver. */
+/* Marks a candidate whose server is now an administrator's resolver. */
 #define ADOPTED_FROM_RESOLVER 0x40ULL
 
 /* Copy the text of `dns->name_id` to `dns->name`; returns false if the name is gone. */

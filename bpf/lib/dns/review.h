@@ -41,8 +41,7 @@ static long keep_found(__u32 index, struct dns_loop *loop)
 
 	select_candidate(dns, index);
 	keep_candidate(dns, index, false);
-	if (!dns->pod.is_trusted)
-		identify_server(dns); /* fills in the generation of a server pod */
+	identify_server(dns); /* fills in the generation of a server pod */
 	return LOOP_CONTINUE;
 }
 

@@ -1,11 +1,12 @@
 /* SPDX-License-Identifier: (GPL-2.0-only OR BSD-2-Clause) */
-/* Records which server gave an observed answer, and finds that server's identity later.
+/* Records which server gave an answer, and finds that server's identity later.
  *
  * An identity at the time of the answer is not enough. A node knows a CIDR's identity only while a
  * policy selects it, and with native routing the same holds for the pods of other nodes. */
 #pragma once
 
 #include <linux/bpf.h>
+#include <linux/in.h>
 #include <stdbool.h>
 #include <bpf/bpf_helpers.h>
 
@@ -40,6 +41,10 @@ __noinline int describe_server(struct dns_context *dns, const struct address *ad
 				      .port = dns->query.port,
 				      .protocol = dns->query.protocol,
 				      .is_ipv6 = dns->query.is_ipv6};
+	if (dns->pod.is_trusted) { /* a resolver counts in both protocols and families */
+		server->protocol = IPPROTO_UDP;
+		server->is_ipv6 = false;
+	}
 	if (is_known_pod(server->identity))
 		return 0;
 	server->address = *address;
@@ -52,7 +57,7 @@ __noinline int describe_server(struct dns_context *dns, const struct address *ad
 	return 0;
 }
 
-/* Return true if `dns->server` gave the answers for an observed name. */
+/* Return true if `dns->server` gave the answers for a name. */
 static __always_inline bool is_same_server(const struct dns_context *dns, __u64 id)
 {
 	const struct dns_use *use = find_use(dns, id);
@@ -67,7 +72,7 @@ static __always_inline bool is_same_server(const struct dns_context *dns, __u64 
 	return !difference;
 }
 
-/* Store `dns->server` for the new observed name `dns->name_id`. */
+/* Store `dns->server` for the new name `dns->name_id`. */
 __noinline int store_server(const struct dns_context *dns)
 {
 	struct dns_use *use = dns ? place_of_use(dns) : NULL;
@@ -80,6 +85,19 @@ __noinline int store_server(const struct dns_context *dns)
 	copy_words(&use->server, &dns->server, sizeof(use->server));
 	memory_barrier();
 	use->name = dns->name_id;
+	return 0;
+}
+
+/* Forget the server of the trusted name `dns->name_id`, before another server adds addresses. */
+__noinline int forget_other_server(const struct dns_context *dns)
+{
+	struct dns_use *use;
+
+	if (!dns || !dns->pod.is_trusted || is_same_server(dns, dns->name_id))
+		return 0;
+	use = find_use(dns, dns->name_id);
+	if (use)
+		use->server.port = 0;
 	return 0;
 }
 
@@ -106,8 +124,7 @@ static __always_inline __u32 current_identity(const struct dns_context *dns,
 	return server->owner == known.owner && is_pod(known.identity) ? known.identity : 0;
 }
 
-/* Make the server of the observed name `dns->name_id` the peer of `dns->query`; returns false if
- * it is unknown. */
+/* Make the server of `dns->name_id` the peer of `dns->query`; returns false if it is unknown. */
 __noinline bool identify_server(struct dns_context *dns)
 {
 	struct dns_use *use = dns ? find_use(dns, dns->name_id) : NULL;

@@ -83,7 +83,10 @@ __noinline int keep_name(const struct dns_context *dns, __u32 expires, __u32 is_
 	if (use->until != end_of_grace(dns))
 		use->until = end_of_grace(dns);
 	memory_barrier();
-	if (dns->pod.is_trusted && use->name != dns->name_id)
+	if (dns->pod.is_trusted && use->name != dns->name_id) {
+		use->server.port = 0; /* that server answered for another name */
+		memory_barrier();
 		use->name = dns->name_id;
+	}
 	return 0;
 }

@@ -76,8 +76,10 @@ static long match_candidate(__u32 index, struct dns_loop *loop)
 {
 	struct dns_context *dns = loop->dns;
 
-	if (dns->candidates.for_domain_names && !is_from_admin_resolver(dns, index))
+	if (dns->candidates.for_domain_names && !is_from_admin_resolver(dns, index)) {
+		dns->candidates.has_skipped = true;
 		return LOOP_CONTINUE;
+	}
 	select_candidate(dns, index);
 	if (!load_name(dns) || !run_automata(loop, false))
 		return LOOP_CONTINUE;
@@ -113,7 +115,8 @@ static __always_inline __u32 allow_by_name(struct dns_context *dns, struct flow_
 	return match_candidates(dns, name, false);
 }
 
-/* Accept a flow to one of the domainNames of `result`. Returns true if only they let it pass. */
+/* Accept a flow to one of the domainNames of `result`. Returns true if only they let it pass,
+ * or if the evaluation must stop, so that adopt_names() can check the servers of older answers. */
 __noinline bool accept_domain_names(const struct policy_query *query, struct decision *decision,
 				    struct policy_result *result)
 {
@@ -127,7 +130,14 @@ __noinline bool accept_domain_names(const struct policy_query *query, struct dec
 	decision->depends_on_names = true;
 	if (!find_domain_names(dns, result->domain_names))
 		return false;
+	dns->candidates.has_skipped = false;
 	cookie = match_candidates(dns, &decision->name, true);
+	if (!cookie && dns->candidates.has_skipped &&
+	    decision->adopted_revision != dns->query.version.revision) {
+		decision->needs_adoption = true;
+		*result = (struct policy_result){.verdict = -DROP_POLICY_NOT_READY};
+		return true;
+	}
 	if (!cookie)
 		return false;
 	was_denied = result->verdict;

@@ -41,7 +41,11 @@ def test_other_dns_server_adds_no_address_to_an_accepted_name(scene, neighbour, 
 
 @pytest.mark.parametrize(
     ("before", "server", "is_kept"),
-    [(plain(ALLOW), WORLD, True), (plain(ALLOW), 1003, False), (dns_rule("*") | to_fqdns("db.test"), 1003, False)],
+    [
+        (before, server, server == WORLD)
+        for before in (plain(ALLOW), dns_rule("*") | to_fqdns("db.test"), dns_rule("*") | plain(ALLOW))
+        for server in (WORLD, 1003)
+    ],
 )
 def test_connection_from_before_the_tiers_continues_only_by_the_answer_of_a_resolver(scene, before, server, is_kept):
     scene.enforce(before)
@@ -49,6 +53,17 @@ def test_connection_from_before_the_tiers_continues_only_by_the_answer_of_a_reso
     assert scene.connects(1, sport=5000)
     scene.enforce(ONLY_DB, resolver(server), dns_rule("*"))
     assert [scene.connects(1, sport=5000, flags="A"), scene.connects(1)] == [is_kept] * 2
+
+
+@pytest.mark.parametrize("order", [1, -1])
+def test_earlier_answer_of_another_server_does_not_count_with_that_of_a_resolver(scene, neighbour, order):
+    scene.enforce(dns_rule("*"), to_fqdns("db.test"))
+    for server, number in [(scene.server, 1), (neighbour, 2)][::order] * 2:
+        scene.server = server
+        scene.learn("db.test", number)
+    assert scene.connects(2, sport=5000)
+    scene.enforce(ONLY_DB, resolver(WORLD), dns_rule("*"))
+    assert [scene.connects(2, sport=5000, flags="A"), scene.connects(2)] == [False, False]
 
 
 @pytest.mark.parametrize("entries", [(ALLOW, DENY), (DENY, ALLOW)])
