@@ -4,13 +4,22 @@ The script is static, so pressing Tab does not have to start Python.
 """
 
 import argparse
-from typing import Any
+import re
+from typing import Any, Final
 
 import shtab
 
 from cilia.commands.arguments import Parsers, leaf_command
 from cilia.commands.cli import build_parser
 from cilia.commands.grammar import ALIASES, COMMANDS, KUBECTL_VERBS, OBJECT_KINDS
+
+_FISH_CONDITION: Final = """\
+# Since 3.5, fish evaluates every -n of a completion, so the command line is already scanned.
+if not string match -qr '^(2|3[.][0-4])[.]' $version
+  function _shtab_cilia_using
+    test "$_shtab_cilia_cmdpath" = "$argv"
+  end
+end"""
 
 
 def add_parser(commands: Parsers) -> None:
@@ -29,7 +38,17 @@ def show_script(arguments: argparse.Namespace) -> None:
     parser = build_parser()
     _describe_values(parser)
     _add_kubectl_order(_commands_of(parser))
-    print(shtab.complete(parser, arguments.shell))
+    script = shtab.complete(parser, arguments.shell)
+    print(_scan_once(script) if arguments.shell == "fish" else script)
+
+
+def _scan_once(script: str) -> str:
+    """Make fish scan the command line once for each Tab, and not in each of hundreds of conditions.
+
+    The scan becomes a condition of its own, because fish evaluates equal conditions only once.
+    """
+    script, count = re.subn(r"-n '?_shtab_cilia_using", r"-n _shtab_cilia_scan \g<0>", script)
+    return script + _FISH_CONDITION if count else script
 
 
 def _commands_of(parser: argparse.ArgumentParser) -> Any:
