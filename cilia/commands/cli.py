@@ -50,10 +50,10 @@ exit codes: 0 success, 1 failure, 2 invalid usage or input, 3 unavailable
 """
 
 
-def build_parser(nouns: Collection[str] = COMMANDS) -> argparse.ArgumentParser:
+def build_parser(nouns: Collection[str] = COMMANDS, *, lists_others: bool = True) -> argparse.ArgumentParser:
     """Return the CLI's parser, with the subcommands and options of only the commands in ``nouns``.
 
-    The other commands are merely listed, because importing their modules would slow the start.
+    The other commands are at most listed, because importing their modules would slow the start.
     """
     parser = Parser(
         prog="cilia", description="Networking, security and observability for containers.", epilog=_EXAMPLES
@@ -63,7 +63,7 @@ def build_parser(nouns: Collection[str] = COMMANDS) -> argparse.ArgumentParser:
     for name, command in COMMANDS.items():
         if name in nouns:
             import_module(f"cilia.commands.{_MODULES.get(name, name)}").add_parser(commands)
-        else:
+        elif lists_others:
             aliases = [word for word, meaning in SYNONYMS.items() if meaning == name and word.isalpha()]
             commands.add_parser(name, help=command.summary, aliases=aliases)
     return parser
@@ -96,8 +96,8 @@ def main(argv: Sequence[str] | None = None) -> int:
     atexit.register(gc.freeze)  # skips the final garbage collection, a tenth of a command's time
     escape_terminal_output()
     words, kind = reorder_arguments(sys.argv[1:] if argv is None else argv)
-    commands = words[:1] if words and words[0] in COMMANDS else words
-    arguments = build_parser(commands).parse_args(words, argparse.Namespace(kind=kind))
+    parser = build_parser(words[:1], lists_others=False) if words and words[0] in COMMANDS else build_parser(words)
+    arguments = parser.parse_args(words, argparse.Namespace(kind=kind))
     signal.signal(signal.SIGTERM, _exit_on_sigterm)
     from cilia.commands.exit_codes import run_command  # not needed for --help and usage errors
 
