@@ -29,12 +29,17 @@ def remove_log_handlers():
 
 @pytest.hookimpl(wrapper=True)
 def pytest_make_collect_report(collector):
+    with ExitStack() as stack:
+        if isinstance(collector, pytest.Module):  # the other workers then find its bytecode
+            fcntl.flock(stack.enter_context(collector.path.open()), fcntl.LOCK_EX)
+        return (yield)
+
+
+@pytest.hookimpl(wrapper=True)
+def pytest_collection():
     gc.disable()
     try:
-        with ExitStack() as stack:
-            if isinstance(collector, pytest.Module):  # the other workers then find its bytecode
-                fcntl.flock(stack.enter_context(collector.path.open()), fcntl.LOCK_EX)
-            return (yield)
+        return (yield)
     finally:
         gc.enable()
 

@@ -4,6 +4,7 @@ should.
 tests/cluster/test_telemetry.py checks the metrics reference and every query against a real cluster.
 """
 
+import json
 import re
 import subprocess
 from itertools import product
@@ -69,13 +70,11 @@ def test_promtool_accepts_config_and_rules() -> None:
     promtool("check", "config", "--lint-fatal", ALERTS.with_name("prometheus.yaml"))
 
 
-def test_each_alert_has_firing_and_non_firing_test_case(tmp_path: Path) -> None:
-    cases = yaml.safe_load(Path(__file__).with_name("alert_cases.yaml").read_text())
-    assert cases.keys() == RULES.keys()
-    tests = [
+def alert_tests(name: str, inputs: dict[str, list[str]]) -> list[dict[str, object]]:
+    return [
         {
             "interval": "1m",
-            "input_series": [{"series": series, "values": values[firing]} for series, values in cases[name].items()],
+            "input_series": [{"series": series, "values": values[firing]} for series, values in inputs.items()],
             "promql_expr_test": [
                 {
                     "expr": f'count(ALERTS{{alertname="{name}", alertstate="firing"}}) or vector(0)',
@@ -84,7 +83,20 @@ def test_each_alert_has_firing_and_non_firing_test_case(tmp_path: Path) -> None:
                 }
             ],
         }
-        for name, firing in product(RULES, (0, 1))
+        for firing in (0, 1)
     ]
-    (tmp_path / "tests.yaml").write_text(yaml.safe_dump({"rule_files": [str(ALERTS)], "tests": tests}))
-    promtool("test", "rules", tmp_path / "tests.yaml")
+
+
+def test_each_alert_has_firing_and_non_firing_test_case(tmp_path: Path) -> None:
+    """Each case evaluates only the rules that read its series; the others would have no input."""
+    cases = yaml.safe_load(Path(__file__).with_name("alert_cases.yaml").read_text())
+    assert cases.keys() == RULES.keys()
+    groups = yaml.safe_load(ALERTS.read_text())["groups"]
+    for name, inputs in cases.items():
+        metrics = [series.partition("{")[0] for series in inputs]
+        readers = {name, *(other for other, rule in RULES.items() if any(each in rule["expr"] for each in metrics))}
+        kept = [group | {"rules": [rule for rule in group["rules"] if rule["alert"] in readers]} for group in groups]
+        rules = tmp_path / f"{name}.rules"
+        rules.write_text(json.dumps({"groups": kept}))
+        (tmp_path / name).write_text(json.dumps({"rule_files": [str(rules)], "tests": alert_tests(name, inputs)}))
+    promtool("test", "rules", *(tmp_path / name for name in cases))

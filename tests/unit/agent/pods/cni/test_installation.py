@@ -2,7 +2,10 @@
 
 import json
 import os
+import pickle
 import random
+import subprocess
+import sys
 import time
 from pathlib import Path
 
@@ -66,7 +69,7 @@ def test_cni_install_write_failure_is_reported(config: CniConfig, tmp_path: Path
     assert "failed to install the CNI plugin" in install(config, SOCKET, DELETIONS)
 
 
-def test_cni_install_is_atomic_when_killed(config: CniConfig, tmp_path: Path) -> None:
+def kill_installations(config: CniConfig, tmp_path: Path) -> None:
     chance = random.Random(5)
     install(config, SOCKET, DELETIONS)
     program, network = tmp_path / "bin/cilia-cni", Path(config.configuration)
@@ -81,6 +84,13 @@ def test_cni_install_is_atomic_when_killed(config: CniConfig, tmp_path: Path) ->
         os.waitpid(child, 0)
         assert json.loads(network.read_bytes())["name"] == "cilia"
         assert program.read_bytes() in whole
+
+
+def test_cni_install_is_atomic_when_killed(config: CniConfig, tmp_path: Path) -> None:
+    """Runs in a new process, because forking a worker that holds all tests is slow."""
+    program = f"import pickle, sys, {__name__} as test; test.kill_installations(*pickle.load(sys.stdin.buffer))"
+    root = Path(__file__).parents[5]
+    subprocess.run([sys.executable, "-c", program], input=pickle.dumps((config, tmp_path)), cwd=root, check=True)
 
 
 @pytest.mark.parametrize(("chained", "asking"), [((), ["cilia-cni"]), (("portmap",), ["portmap"])])
