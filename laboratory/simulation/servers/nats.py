@@ -52,8 +52,9 @@ class NatsServer:
         self.messages = 0
         """Messages that clients sent."""
         self._numbers = count(1)
-        self._exact: dict[str, dict[Subscription, None]] = {}
-        self._patterns: dict[Subscription, None] = {}
+        self._exact: dict[str, dict[Subscription, str]] = {}
+        self._patterns: dict[Subscription, str] = {}
+        """Subscription -> its subject up to the first wildcard, which rules out most messages."""
 
     def accept(self) -> "Client":
         """Return the protocol of a new connection."""
@@ -68,13 +69,13 @@ class NatsServer:
 
     def add(self, subscription: Subscription) -> None:
         """Add a subscription."""
-        self._place(subscription)[subscription] = None
+        self._place(subscription)[subscription] = subscription.subject.partition("*")[0].removesuffix(">")
 
     def remove(self, subscription: Subscription) -> None:
         """Remove a subscription."""
         self._place(subscription).pop(subscription, None)
 
-    def _place(self, subscription: Subscription) -> dict[Subscription, None]:
+    def _place(self, subscription: Subscription) -> dict[Subscription, str]:
         if "*" in subscription.subject or subscription.subject.endswith(">"):
             return self._patterns
         return self._exact.setdefault(subscription.subject, {})
@@ -102,7 +103,8 @@ class NatsServer:
 
     def _matches(self, subject: str) -> list[Subscription]:
         tokens = subject.split(".")
-        return [*self._exact.get(subject, ()), *(each for each in self._patterns if matches(each.subject, tokens))]
+        candidates = [each for each, prefix in self._patterns.items() if subject.startswith(prefix)]
+        return [*self._exact.get(subject, ()), *(each for each in candidates if matches(each.subject, tokens))]
 
 
 def matches(pattern: str, tokens: Sequence[str]) -> bool:

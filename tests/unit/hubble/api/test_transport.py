@@ -58,13 +58,14 @@ def follow_by_hand(count: int, timeout: str = "1H") -> H2Connection:
 
 
 def live_backlogs():
-    """Count the Backlog objects of the whole process, which other tests share."""
+    """Count the Backlog objects that were created since the heap was frozen."""
     gc.collect()
     return sum(type(each) is Backlog for each in gc.get_objects())
 
 
 async def test_aborting_2000_hubble_streams_leaks_no_tasks_or_subscriptions(nodes: Nodes, api: Services) -> None:
-    backlogs = live_backlogs()
+    gc.collect()
+    gc.freeze()  # or each collection below scans all that earlier tests have cached
     async with listening(api) as config:
         tasks, listeners = len(asyncio.all_tasks()), len(nodes.broker.subscriptions)
         for way in ("cancelled", "killed", "deadline", "unread") * 5:
@@ -84,7 +85,7 @@ async def test_aborting_2000_hubble_streams_leaks_no_tasks_or_subscriptions(node
             await wait_until(lambda: not nodes.relay.queries)
             writer.close()
         await wait_until(lambda: len(asyncio.all_tasks()) <= tasks and len(nodes.broker.subscriptions) == listeners)
-        await wait_until(lambda: live_backlogs() <= backlogs)
+        await wait_until(lambda: live_backlogs() == 0)
 
 
 async def test_idle_hubble_grpc_stream_closes_on_keepalive_timeout(nodes: Nodes, api: Services) -> None:
