@@ -59,7 +59,7 @@ class Scene:
     def __init__(self, cluster):
         self.cluster, self.services, self.world = cluster, Services(cluster), cluster.external_host()
         self.nodes = [cluster.host(each.name) for each in cluster.state.nodes]
-        self.peer, self.node = self.nodes[:2]
+        self.peer, self.node = self.nodes[0], self.nodes[:2][-1]  # a cluster may have only one
 
     def pod(self, node, app):
         return self.cluster.pod(node, "shop", f"{app}-{node}", {"app": app})
