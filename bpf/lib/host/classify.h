@@ -186,8 +186,7 @@ static __always_inline int open_host_flow(struct __sk_buff *ctx, struct host_con
 		}
 		/* Only this direction is cached, because a reply may come from the host. */
 		if (!has_opening_flags(packet->tcp_flags))
-			cache_host_flow(ctx, host, path,
-					host->now + ticks_per_second);
+			cache_host_flow(ctx, host, path, host->now + ticks_per_second);
 		return 0;
 	}
 	host->is_transient = packet->tcp_flags & TCP_RST || is_icmp_reply(packet);

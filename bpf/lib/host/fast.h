@@ -21,7 +21,7 @@ enum host_path {
 	HOST_PATH_ARRIVING = 1,
 	HOST_PATH_LEAVING = 2,
 	HOST_PATH_FORWARDED = 4, /* leaving, but not sent by the host */
-	HOST_PATH_FOREIGN = 8, /* arriving, while the sender is recorded (lib/host/foreign.h) */
+	HOST_PATH_FOREIGN = 8,   /* arriving, while the sender is recorded (lib/host/foreign.h) */
 };
 
 struct host_cached {
@@ -144,9 +144,11 @@ static __always_inline bool headers_pass(struct __sk_buff *ctx, const void *head
 		return (key.protocol == IPPROTO_TCP && !is_opening) || !is_own_address(source) ||
 		       (!is_opening && is_cached(ctx, &key, HOST_PATH_FORWARDED));
 	}
-	if (!is_opening && is_cached(ctx, &key, is_leaving ? HOST_PATH_LEAVING : HOST_PATH_ARRIVING))
+	if (!is_opening &&
+	    is_cached(ctx, &key, is_leaving ? HOST_PATH_LEAVING : HOST_PATH_ARRIVING))
 		return true;
-	return !is_leaving && key.protocol == IPPROTO_UDP && is_cached(ctx, &key, HOST_PATH_FOREIGN) && is_foreign_sender(source, 1);
+	return !is_leaving && key.protocol == IPPROTO_UDP &&
+	       is_cached(ctx, &key, HOST_PATH_FOREIGN) && is_foreign_sender(source, 1);
 }
 
 /* Return true if data starts with an Ethernet header. On a device without one, the sender could put

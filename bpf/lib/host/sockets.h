@@ -117,7 +117,10 @@ __noinline bool orient_leaving(struct __sk_buff *ctx, struct host_context *host)
 		is_inbound = packet->tcp_flags & TCP_SYN || has_listener(ctx, &host->other) ||
 			     (sender == SOCKET_NONE && !has_socket(ctx, &host->key));
 	} else {
-		is_inbound = !is_own && (is_local(&packet->destination) || (sender == SOCKET_BOUND && is_foreign_sender(&packet->destination, FOREIGN_SECONDS)));
+		is_inbound =
+		    !is_own && (is_local(&packet->destination) ||
+				(sender == SOCKET_BOUND &&
+				 is_foreign_sender(&packet->destination, FOREIGN_SECONDS)));
 	}
 	if (!is_inbound)
 		return true;

@@ -28,7 +28,8 @@
 
 enum socket_kind { SOCKET_NONE, SOCKET_BOUND, SOCKET_CONNECTED };
 
-static __always_inline enum socket_kind seek_socket(struct __sk_buff *ctx, const struct nat_key *reply)
+static __always_inline enum socket_kind seek_socket(struct __sk_buff *ctx,
+						    const struct nat_key *reply)
 {
 	struct bpf_sock_tuple tuple = {};
 	__u32 bytes = sizeof(tuple.ipv6);
