@@ -36,12 +36,16 @@ enum guard_peer {
 	GUARD_PEER_PODS = 2,       /* pods and health endpoints of the local cluster */
 	GUARD_PEER_LOCAL_PODS = 3, /* all of cilia_endpoints */
 	GUARD_PEER_UNHELD = 4,     /* for pods: a server on another node that no hold covers */
+	GUARD_PEER_SNAPSHOT = 5,   /* no guard: the value is a peer's number in the snapshot */
 	GUARD_PEER_NAME = 8,       /* a part of a DNS name; see lib/dns/guarded.h */
 };
 
 enum host_constant {
 	HOST_DNS_IFINDEX = 1, /* stands for the host in the DNS caches and the event budgets */
 	HOST_GUARD_BITS = 64, /* bits of a guard's key between `prefixlen` and `address` */
+	/* Subject of the snapshot: the form of the confirmed version that the agent saves. */
+	HOST_SNAPSHOT_SUBJECT = 0xfffffff,
+	HOST_SNAPSHOT_REMOTE_POD = 0xffffff, /* its number for all pods of remote clusters */
 };
 
 struct host_guard_key {
@@ -55,7 +59,7 @@ struct host_guard_key {
 
 struct {
 	__uint(type, BPF_MAP_TYPE_LPM_TRIE);
-	__uint(max_entries, 16384);
+	__uint(max_entries, 65536);
 	__uint(map_flags, BPF_F_NO_PREALLOC);
 	__type(key, struct host_guard_key);
 	__type(value, __u32); /* the source port that the flow must have; 0: any */

@@ -14,6 +14,8 @@ enum identity {
 	IDENTITY_WORLD = 2,
 	IDENTITY_HEALTH = 4, /* the endpoint that sends and answers a node's health probes */
 	IDENTITY_REMOTE_NODE = 6,
+	IDENTITY_WORLD_IPV4 = 9,
+	IDENTITY_WORLD_IPV6 = 10,
 	IDENTITY_POD = 255,       /* a pod of another node whose identity no local policy selects */
 	IDENTITY_ALLOCATED = 256, /* first identity that is not reserved */
 };

@@ -317,6 +317,7 @@ class GuardPeer(IntEnum):
     PODS = 2
     LOCAL_PODS = 3
     UNHELD = 4
+    SNAPSHOT = 5
     NAME = 8
 
 
@@ -353,6 +354,8 @@ class HostConstant(IntEnum):
 
     DNS_IFINDEX = 1
     GUARD_BITS = 64
+    SNAPSHOT_SUBJECT = 268435455
+    SNAPSHOT_REMOTE_POD = 16777215
 
 
 class Identity(IntEnum):
@@ -363,6 +366,8 @@ class Identity(IntEnum):
     WORLD = 2
     HEALTH = 4
     REMOTE_NODE = 6
+    WORLD_IPV4 = 9
+    WORLD_IPV6 = 10
     POD = 255
     ALLOCATED = 256
 

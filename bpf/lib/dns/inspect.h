@@ -58,6 +58,7 @@ __noinline bool begin_inspection(struct dns_context *dns, const struct packet *p
 	if (!version_at(query->slot, policy_epoch(), &query->version))
 		return false;
 	cpu_barrier();
+	renumber_for_snapshot(query, info->is_reply ? &packet->source : &packet->destination);
 	dns->plain = (struct policy_result){};
 	dns->rules.count = dns->latency_us = dns->is_admin_resolver = 0;
 	if (!lookup_policy(query, &dns->plain, NULL) || dns->plain.is_default)

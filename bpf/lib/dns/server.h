@@ -16,6 +16,7 @@
 #include "lib/dns/context.h"
 #include "lib/dns/use.h"
 #include "lib/lookup/cluster.h"
+#include "lib/lookup/host.h"
 #include "lib/lookup/locate.h"
 #include "maps/dns_use.h"
 
@@ -137,6 +138,7 @@ __noinline bool identify_server(struct dns_context *dns)
 	dns->query.identity = is_known_pod(use->server.identity)
 				  ? use->server.identity
 				  : current_identity(dns, &use->server);
+	renumber_for_snapshot(&dns->query, &use->server.address);
 	memory_barrier();
 	return dns->query.identity && use->name == dns->name_id;
 }

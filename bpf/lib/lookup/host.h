@@ -11,6 +11,7 @@
 #include "lib/base/config.h"
 #include "lib/lookup/cluster.h"
 #include "lib/lookup/locate.h"
+#include "lib/lookup/policy.h"
 #include "maps/host_firewall.h"
 #include "maps/nat.h"
 #include "maps/policy.h"
@@ -90,6 +91,39 @@ __noinline int locate_host_peer(const struct address *address, struct location *
 	}
 	peer->identity =
 	    entry && is_external_identity(entry->identity) ? entry->identity : IDENTITY_WORLD;
+	return 0;
+}
+
+/* If a query is for the host's snapshot, replace the peer's identity by its number in the snapshot.
+ * The ipcache is empty after a boot, and its identities may have changed since the snapshot. */
+__noinline int renumber_for_snapshot(struct policy_query *query, const struct address *address)
+{
+	struct host_guard_key key;
+	const __u32 *number;
+	__u32 identity;
+
+	if (!has_host_firewall || !query || !address ||
+	    !slot_of_subject(query->slot, HOST_SNAPSHOT_SUBJECT))
+		return 0;
+	identity = query->identity;
+	if (is_pod(identity)) {
+		query->identity = unknown_pod_of(identity) == IDENTITY_POD
+				      ? IDENTITY_POD
+				      : HOST_SNAPSHOT_REMOTE_POD;
+		return 0;
+	}
+	if (identity < IDENTITY_ALLOCATED && identity != IDENTITY_REMOTE_NODE &&
+	    identity != IDENTITY_WORLD && identity != IDENTITY_WORLD_IPV4 &&
+	    identity != IDENTITY_WORLD_IPV6)
+		return 0;
+	key = (struct host_guard_key){
+	    .prefixlen = HOST_GUARD_BITS + 128, .peer = GUARD_PEER_SNAPSHOT, .address = *address};
+	number = bpf_map_lookup_elem(&cilia_host_guards, &key);
+	query->identity = number ? *number : IDENTITY_WORLD;
+	if (is_labelled_host(identity))
+		query->identity = IDENTITY_HOST;
+	else if (is_remote_node(identity) && !is_remote_node(query->identity))
+		query->identity = IDENTITY_REMOTE_NODE; /* it has joined since */
 	return 0;
 }
 

@@ -23,6 +23,15 @@ struct host_decision {
 	__u32 is_exempt; /* there is no policy, or a guard has overruled it */
 };
 
+/* Return true if a guard covers a flow. After a boot, only the snapshot knows the other nodes. */
+static __always_inline bool is_decision_guarded(const struct host_decision *decision,
+						const struct nat_key *flow)
+{
+	return is_guarded(flow, decision->query.direction, &decision->peer) ||
+	       (is_remote_node(decision->query.identity) &&
+		is_guarded_for(flow, decision->query.direction, GUARD_PEER_NODES));
+}
+
 /* Look up a flow with `decision->peer` in one slot; returns 0 or a verdict. */
 __noinline int lookup_host_flow(struct host_decision *decision, const struct nat_key *flow,
 				__u32 slot, __u32 direction)
@@ -45,10 +54,11 @@ __noinline int lookup_host_flow(struct host_decision *decision, const struct nat
 	if (decision->is_exempt)
 		return 0;
 	cpu_barrier();
+	renumber_for_snapshot(&decision->query, &flow->remote);
 	lookup_policy(&decision->query, result, &auth);
 	if (auth.is_required)
 		authenticate(&decision->peer, &flow->remote, result, auth.is_audited);
-	if ((result->verdict || result->audited) && is_guarded(flow, direction, &decision->peer)) {
+	if ((result->verdict || result->audited) && is_decision_guarded(decision, flow)) {
 		*result = (struct policy_result){};
 		decision->is_exempt = true;
 	}

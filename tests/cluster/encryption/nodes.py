@@ -118,7 +118,7 @@ def dropping_input(cluster, node, match):
         set_firewall(cluster.layout.namespace(node), USUAL)
 
 
-def reboot(cluster, node):
+def reboot(cluster, node, *, wait=True):
     """Replace a node's network namespace and pins. It keeps its addresses and state directory."""
     layout, host = cluster.layout, cluster.host(node)
     record = next(each for each in cluster.state.nodes if each.name == node)
@@ -138,7 +138,7 @@ def reboot(cluster, node):
     add_default_routes(layout, record)
     set_firewall(host.network, USUAL)
     for name in running:
-        cluster.start(name)
+        cluster.start(name, wait=wait)
 
 
 def print_logs(*clusters):

@@ -7,7 +7,8 @@ import pytest
 from cilia.contracts.host_policy import HostState
 from laboratory.faults.etcd_backups import restore_snapshot, save_snapshot
 from laboratory.traffic.echo_servers import echoing
-from laboratory.wait import wait_until, wait_while
+from laboratory.wait import block_until, wait_until, wait_while
+from services.agent.security.host_firewall.reconciler import ON_SNAPSHOT
 from tests.cluster.encryption.nodes import reboot
 from tests.cluster.host_firewall.scene import (
     CLOSED,
@@ -90,6 +91,36 @@ async def test_node_that_boots_without_the_control_plane_gets_its_policy_and_aud
         await wait_while(lambda: wrong_verdicts(allowed, denied))
         await expect_during(lambda: cluster.restart("agent/node2"), allowed, denied)
     assert str(CLOSED) in scene.cilia("observe", "--verdict", "AUDIT", "--last", "20")
+
+
+async def test_booted_node_enforces_its_policy_without_nats_and_hands_over_without_a_gap(scene):
+    cluster, node, world, pod = scene.cluster, scene.node, scene.world, scene.pod("node1", "a")
+    ingress = [
+        rule(OPEN, fromCIDR=cidrs(world)),
+        rule(OPEN, fromEndpoints=apps("a")),
+        rule(CLOSED, fromEntities=["remote-node"]),
+    ]
+    egress = [{"toEntities": ["remote-node"]}, {"toFQDNs": [{"matchName": "a.test"}]}]
+    scene.apply(host_policy(ingress=ingress, egress=egress))
+    cluster.kill("nats")
+    reboot(cluster, "node2", wait=False)
+    allowed = [(world, node, OPEN), (world, node, OPEN, "udp"), (scene.peer, node, CLOSED, "udp")]
+    denied = [(world, node, CLOSED), (scene.peer, node, OPEN), (node, world, CLOSED)]
+
+    def restart_and_reconnect():
+        cluster.kill("agent/node2")
+        cluster.start("agent/node2", wait=False)
+        block_until(lambda: log.read_text().count(ON_SNAPSHOT) > before)
+        cluster.start("nats")
+        block_until(lambda: "now Confirmed" in log.read_text().rpartition(ON_SNAPSHOT)[2])
+
+    async with echoing([node, world], tcp=(OPEN, CLOSED), udp=(OPEN, CLOSED)):
+        await wait_while(lambda: wrong_verdicts(allowed, denied))
+        log = cluster.layout.log("agent/node2")
+        before = log.read_text().count(ON_SNAPSHOT)
+        await expect_during(restart_and_reconnect, allowed, denied)
+        await expect([(pod, node, OPEN)], [(pod, node, CLOSED)])
+    await scene.wait_for()
 
 
 async def test_node_leaves_and_a_new_one_joins_a_cluster_under_default_deny(scene):

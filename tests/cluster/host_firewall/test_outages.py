@@ -45,7 +45,7 @@ async def test_node_rolls_back_to_a_version_that_only_its_agent_remembers(scene,
     # node3 loses its copy. It needs a version of its own, or the other nodes would offer it.
     own = host_policy("own", nodeSelector={"matchLabels": {"kubernetes.io/hostname": "node3"}}, ingress=[{}])
     scene.apply(host_policy(ingress=[rule(OPEN, fromCIDR=cidrs(scene.world))]), own)
-    confirmed = scene.hosts()["node2"].confirmed
+    confirmed, forgotten = (scene.hosts()[node].confirmed for node in ("node2", "node3"))
     kept, lost = (cluster.layout.node_state(node) / COPIES_FILE for node in ("node2", "node3"))
     await wait_until(lambda: str(confirmed) in kept.read_text())
     components = [name for name in cluster.state.processes if name.startswith(("service/", "agent/node3"))]
@@ -58,5 +58,6 @@ async def test_node_rolls_back_to_a_version_that_only_its_agent_remembers(scene,
     async with echoing(scene.nodes, tcp=(OPEN, CLOSED)):
         await wait_while(lambda: wrong_verdicts(denied=[(*inbound, OPEN)]))  # the backup's policy is on probation
         await scene.wait_for(HostState.ROLLED_BACK)
-        await expect([(*inbound, OPEN), (scene.world, scene.nodes[2], OPEN)], [(*inbound, CLOSED)])
-    assert [each.confirmed for each in scene.hosts().values()] == [confirmed, confirmed, 0]
+        await expect(*([(scene.world, each, port) for each in scene.nodes] for port in (OPEN, CLOSED)))
+    assert [each.confirmed for each in scene.hosts().values()] == [confirmed, confirmed, forgotten]
+    assert "snapshot" in scene.hosts()["node3"].reason

@@ -30,5 +30,12 @@ class Location(Struct, frozen=True, gc=False):
             return self
         return replace(self, flags=self.flags | IpcacheFlag.HIDES_PREFIX | number >> 16 << 8, owner=number & 0xFFFF)
 
+    @property
+    def hidden_identity(self) -> int:
+        """The prefix identity that a blocked entry hides, or 0."""
+        if not self.flags & IpcacheFlag.HIDES_PREFIX:
+            return 0
+        return IdentityScope.PREFIX << IdentityScope.SHIFT | self.flags >> 8 << 16 | self.owner
+
     def _replace(self, **fields: int) -> Self:
         return replace(self, **fields)

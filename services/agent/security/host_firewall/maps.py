@@ -1,6 +1,6 @@
 """Writes cilia_host_state and cilia_host_guards."""
 
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Mapping
 from socket import IPPROTO_TCP, IPPROTO_UDP
 from typing import Final
 from zlib import crc32
@@ -37,6 +37,7 @@ class FirewallMaps:
         self._api_servers, self._names = api_servers, names
         self._state, self._guards = objects.map(maps.HOST_STATE), objects.map(maps.HOST_GUARDS)
         self._change = ChangeCounter(objects)
+        self._snapshot_peers: dict[HostGuardKey, int] = {}
 
     def close(self) -> None:
         """Close the maps."""
@@ -58,12 +59,16 @@ class FirewallMaps:
                 self._state.update(0, state)
         return True
 
+    def set_snapshot_peers(self, peers: Mapping[str, int]) -> None:
+        """Set the numbers of a snapshot's CIDRs, which are written together with the guards."""
+        self._snapshot_peers = {_pack_peer(prefix(cidr)): number for cidr, number in peers.items()}
+
     def write_guards(self, guards: Iterable[GuardedFlow]) -> bool:
         """Add the new guards, and then delete the old ones. Return True if any differed."""
         wanted, found = dict(map(_pack_guard, guards)), dict(self._guards.items())
         for name in self._names() if wanted else ():
             wanted |= _pack_name(name)
-        wanted |= dict.fromkeys(map(_pack_unheld, self._api_servers()), 0)
+        wanted |= dict.fromkeys(map(_pack_unheld, self._api_servers()), 0) | self._snapshot_peers
         if wanted == found:
             return False
         with self._change.under_way():
@@ -88,6 +93,10 @@ def _pack_guard(guard: GuardedFlow) -> tuple[HostGuardKey, int]:
     bits = HostConstant.GUARD_BITS + network.length
     key = HostGuardKey(bits, int(guard.egress), guard.protocol, port, peer, pack_ip(network.address))
     return key, _DHCP_SOURCE_PORTS.get(port, 0) if guard.protocol == IPPROTO_UDP else 0
+
+
+def _pack_peer(network: Prefix) -> HostGuardKey:
+    return HostGuardKey(HostConstant.GUARD_BITS + network.length, 0, 0, 0, GuardPeer.SNAPSHOT, pack_ip(network.address))
 
 
 def _pack_unheld(server: Server) -> HostGuardKey:

@@ -19,15 +19,18 @@ from services.agent.config import Config
 from services.agent.datapath.kernel import Kernel
 from services.agent.datapath.loader.host_hooks import OFF_FILE
 from services.agent.security.host_firewall.connections import probe_servers, read_clients
+from services.agent.security.host_firewall.fallback import Fallback
 from services.agent.security.host_firewall.guards import BUS, ETCD, ISSUER, Server, guarded_flows, guarded_names
 from services.agent.security.host_firewall.maps import FirewallMaps
 from services.agent.security.host_firewall.probation import CutSession, Objection, Probation, Trial, find_objection
 from services.agent.security.host_firewall.saved import Saved, write_saved
+from services.agent.security.host_firewall.snapshot import SNAPSHOT_SUBJECT
 from services.agent.security.host_firewall.surroundings import SurroundingsWatch
 from services.agent.security.host_firewall.versions import Versions
 
 log = logging.getLogger(__name__)
 
+ON_SNAPSHOT: Final = "the node enforces its snapshot of the confirmed policy, without rules that allow pods by label"
 _UNPROBED: Final = (ETCD, ISSUER)
 """These servers run beside NATS, so its probe stands for them."""
 
@@ -40,6 +43,7 @@ class FirewallReconciler:
 
     Attributes:
         obstacle: Why a version that is due is not enforced yet.
+        loss: Says that the node has lost its confirmed version, until it confirms another.
     """
 
     def __init__(
@@ -59,9 +63,12 @@ class FirewallReconciler:
         )
         self._guards = around.current, guarded_flows(config, around.current)
         self.off_file = Path(config.state_directory) / OFF_FILE
-        self.obstacle = self.disk_error = ""
+        self.obstacle = self.disk_error = self.loss = ""
+        self.fallback = Fallback(versions, self._maps, saved.snapshot)
         self._state = found = self._maps.read_state()
-        in_kernel = (Identity(found.confirmed_subject), Identity(found.trial_subject)) if found else None
+        if found and found.confirmed_subject == SNAPSHOT_SUBJECT:
+            self.fallback.adopt()
+        in_kernel = (self._version_of(found.confirmed_subject), Identity(found.trial_subject)) if found else None
         self.probation = saved.probation.resume(in_kernel, time.monotonic())
         self._hold(None)  # before the policy reconciler frees the slots that it takes to be unused
 
@@ -80,13 +87,28 @@ class FirewallReconciler:
         """Return the version that decides the node's traffic now."""
         if (state := self._state) is None:
             return NO_VERSION
-        return Identity(state.trial_subject if time.monotonic_ns() < state.deadline_ns else state.confirmed_subject)
+        is_on_trial = time.monotonic_ns() < state.deadline_ns
+        return self._version_of(state.trial_subject if is_on_trial else state.confirmed_subject)
+
+    def _version_of(self, subject: int) -> Identity:
+        return self.fallback.version if subject == SNAPSHOT_SUBJECT else Identity(subject)
+
+    def _subject_of(self, confirmed: Identity) -> Identity:
+        return SNAPSHOT_SUBJECT if confirmed and confirmed == self.fallback.version else confirmed
+
+    @property
+    def is_handover_due(self) -> bool:
+        """Whether the snapshot stands in for a version that has arrived."""
+        return self._versions.is_delivered(self.fallback.version)
 
     def describe(self, assignment: HostAssignment | None) -> tuple[HostState, str]:
         """Return the node's progress with an assignment, and the reason."""
         if self.off_file.exists():
             return HostState.SUSPENDED, f"{self.off_file} exists"
-        return (HostState.PENDING, self.obstacle) if self.obstacle else self.probation.describe(assignment)
+        state, reason = (HostState.PENDING, self.obstacle) if self.obstacle else self.probation.describe(assignment)
+        if self.fallback.version and state is HostState.CONFIRMED:
+            state = HostState.PENDING
+        return state, "; ".join(filter(None, (reason, self.loss, ON_SNAPSHOT if self.fallback.version else "")))
 
     def write_guards(self) -> bool:
         """Write the guards if the node has a version. Return True if the kernel had others."""
@@ -121,26 +143,54 @@ class FirewallReconciler:
             cut = await self._find_cut_session(trial.version)
             objection = find_objection(assignment, cut) or await self._probe(trial)
             await self._commit(self.probation.judge(read_assignment(), time.monotonic(), objection))
+            if self.probation.confirmed == trial.version:
+                await self.fallback.take(trial.version)
         self._hold(assignment)
+        if self.probation.confirmed or (assignment and not assignment.wanted):
+            self.loss = ""
+        await self._update_fallback()
         if not (self._state or self.obstacle):
             await self._kernel.set_host_hooks(is_wanted=False)
+
+    async def _update_fallback(self) -> None:
+        if await self.fallback.unload():
+            self.write_guards()
+        if not self.probation.trial:
+            await self.fallback.refresh(self.probation.confirmed)
+        await self._save(self.probation)
 
     def _hold(self, assignment: HostAssignment | None) -> None:
         in_kernel = (self._state.confirmed_subject, self._state.trial_subject) if self._state else ()
         wanted = assignment.wanted if assignment else NO_VERSION
-        self._versions.hold([*map(Identity, in_kernel), self.probation.confirmed, wanted])
+        self._versions.hold([*map(self._version_of, in_kernel), self.probation.confirmed, wanted])
 
     async def _restore_confirmed(self) -> str:
         """Load the confirmed version if the kernel lacks it. Return why it cannot be used yet."""
         confirmed = self.probation.confirmed
-        if not confirmed or (self._state and self._versions.slot(confirmed)):
+        if not confirmed:
+            return ""
+        if confirmed == self.fallback.version:
+            if self.is_handover_due and not await self._versions.why_unready(confirmed):
+                self.fallback.version = NO_VERSION
+            return ""
+        is_loaded = bool(self._state and self._versions.slot(confirmed))
+        if (snapshot := self.fallback.snapshot_of(confirmed)) and (not is_loaded or self._versions.is_gone(confirmed)):
+            await self._kernel.set_host_hooks(is_wanted=True)
+            is_loaded |= await self.fallback.load(snapshot)
+        if is_loaded:
             return ""
         self._write(Probation())
         if not self._versions.is_lost(confirmed):
             return await self._prepare(confirmed)
-        log.warning("failed to load host version %d; the node is open until it confirms another", confirmed)
-        self.probation = replace(self.probation, confirmed=NO_VERSION)
+        self._give_up_confirmed()
         return ""
+
+    def _give_up_confirmed(self) -> None:
+        self.loss = (
+            "the confirmed host policy is lost and has no usable snapshot, so the node is open outside probations"
+        )
+        log.error("%s", self.loss, extra={"version": self.probation.confirmed})
+        self.probation = replace(self.probation, confirmed=NO_VERSION)
 
     async def _prepare(self, version: Identity) -> str:
         """Attach the programs once a version and the guards are ready. Return what is missing."""
@@ -152,9 +202,10 @@ class FirewallReconciler:
     async def _begin(self, assignment: HostAssignment) -> None:
         errors = await probe_servers(each for each in self._servers() if each.name != BUS)
         servers = (BUS, *(name for name, error in errors.items() if not error))
-        if self._versions.is_gone(confirmed := self.probation.confirmed):  # its identities may mean other peers now
-            log.warning("host version %d is lost; a rollback will open the node", confirmed)
-            self.probation = replace(self.probation, confirmed=NO_VERSION)
+        if self._versions.is_gone(self.probation.confirmed):  # its identities may mean other peers now
+            await self._restore_confirmed()
+            if not self.fallback.version:
+                self._give_up_confirmed()
         cut = await self._find_cut_session(assignment.wanted)
         await self._commit(self.probation.begin(assignment, time.monotonic(), cut_session=cut, servers=servers))
 
@@ -172,7 +223,7 @@ class FirewallReconciler:
 
         Such a session is older than the trial, because the trial would not have let it open.
         """
-        slots = self._versions.slot(self.probation.confirmed), self._versions.slot(version)
+        slots = self._versions.slot(self._subject_of(self.probation.confirmed)), self._versions.slot(version)
         sessions = await self._kernel.readers.run(read_clients, self._config.host_ssh_ports, self._own())
         # It runs in this thread, because it shares scratch memory with the agent's DNS programs.
         with await self._kernel.links.run(self._kernel.host_hooks.open_verdict_program) as program:
@@ -196,7 +247,7 @@ class FirewallReconciler:
         await self._save(probation)
 
     def _write(self, probation: Probation) -> None:
-        confirmed, trial, slot = probation.confirmed, probation.trial, self._versions.slot
+        confirmed, trial, slot = self._subject_of(probation.confirmed), probation.trial, self._versions.slot
         version, deadline_ns = (trial.version, int(trial.deadline * 1e9)) if trial else (NO_VERSION, 0)
         state = None
         if confirmed or trial:
@@ -204,11 +255,13 @@ class FirewallReconciler:
             state = structs.HostState(deadline_ns, confirmed, version, slot(confirmed), slot(version))
         self._maps.write_state(state)
         self._state = state
+        if confirmed != SNAPSHOT_SUBJECT:
+            self.fallback.version = NO_VERSION
         if state is None:
             self._maps.write_guards(())
 
     async def _save(self, probation: Probation) -> None:
-        saved = Saved(probation, self._around.current)
+        saved = Saved(probation, self._around.current, self.fallback.snapshot_of(probation.confirmed))
         if saved == self._saved or probation == self._saved.probation == Probation():
             return
         try:

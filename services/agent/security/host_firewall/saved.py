@@ -1,9 +1,11 @@
 """Saves the host firewall's state, so that a node returns to its confirmed version after a boot."""
 
+import zlib
 from pathlib import Path
 
 import msgspec
-from msgspec import Struct
+from msgspec import Raw, Struct
+from msgspec.structs import asdict
 
 from cilia.contracts.host_policy import is_host_version
 from cilia.files.disk import read_or_set_aside, replace_file, sync_files
@@ -11,6 +13,7 @@ from services.agent.config import Config
 from services.agent.security.host_firewall.disabled import FIREWALL_FILE
 from services.agent.security.host_firewall.guards import Surroundings, guarded_flows
 from services.agent.security.host_firewall.probation import Probation
+from services.agent.security.host_firewall.snapshot import Snapshot
 
 
 class Saved(Struct, frozen=True):
@@ -18,6 +21,14 @@ class Saved(Struct, frozen=True):
 
     probation: Probation
     surroundings: Surroundings
+    snapshot: Snapshot | None = None
+
+
+class _Seal(Struct, frozen=True):
+    """The snapshot's bytes and their CRC-32. A damaged snapshot would get no probation."""
+
+    snapshot: Raw = Raw()
+    checksum: int = 0
 
 
 def saved_file(config: Config) -> Path:
@@ -30,9 +41,11 @@ def read_saved(config: Config) -> Saved:
 
     def decode(data: bytes) -> Saved:
         try:
-            saved = msgspec.json.decode(data, type=Saved)
+            saved, seal = msgspec.json.decode(data, type=Saved), msgspec.json.decode(data, type=_Seal)
         except (msgspec.DecodeError, RecursionError) as error:
             raise ValueError(str(error)) from error
+        if saved.snapshot and zlib.crc32(seal.snapshot) != seal.checksum:
+            raise ValueError(f"checksum: {seal.checksum} does not match the snapshot")
         if (version := saved.probation.confirmed) and not is_host_version(version):
             raise ValueError(f"probation.confirmed: {version} is not a host version")
         for guard in guarded_flows(config, saved.surroundings):  # raises for an invalid address
@@ -45,5 +58,7 @@ def read_saved(config: Config) -> Saved:
 
 def write_saved(config: Config, saved: Saved) -> None:
     """Save the state, and block until the disk has it."""
-    replace_file(saved_file(config), msgspec.json.encode(saved))
+    snapshot = msgspec.json.encode(saved.snapshot)
+    seal = _Seal(Raw(snapshot), zlib.crc32(snapshot))
+    replace_file(saved_file(config), msgspec.json.encode(asdict(saved) | asdict(seal)))
     sync_files([saved_file(config)])

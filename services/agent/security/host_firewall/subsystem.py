@@ -38,6 +38,7 @@ from services.agent.network.mesh.subsystem import MeshSubsystem
 from services.agent.network.node.subsystem import NodeSubsystem
 from services.agent.security.host_firewall.connections import read_sockets
 from services.agent.security.host_firewall.disabled import COPIES_FILE
+from services.agent.security.host_firewall.fallback import REFRESH_SECONDS
 from services.agent.security.host_firewall.metrics import register_state
 from services.agent.security.host_firewall.reconciler import FirewallReconciler
 from services.agent.security.host_firewall.reports import Reports
@@ -121,13 +122,17 @@ class HostFirewallSubsystem(Subsystem):
     def warnings(self) -> Iterable[str]:
         """Return problems as warnings, because they must not keep pods off the node."""
         yield from (self._kernel.host_hooks.error, self._reports.error, self.copies.error, self.reconciler.disk_error)
+        yield self.reconciler.fallback.error
         state, reason = self._report.state, self._report.reason
         if state is HostState.SUSPENDED:
             yield f"the host firewall is off, because {reason}"
         elif state is HostState.ROLLED_BACK:
             yield f"the new host policy was rolled back, because {reason}"
         elif state is HostState.PENDING and time.monotonic() - self._since > PATIENCE_SECONDS:
-            yield f"the host policy is not enforced yet: {reason}"
+            extent = "fully enforced" if self.reconciler.fallback.version else "enforced"
+            yield f"the host policy is not {extent} yet: {reason}"
+        else:
+            yield self.reconciler.loss
 
     def register_metrics(self, metrics: Metrics) -> None:
         """Register the gauge of the state."""
@@ -176,11 +181,11 @@ class HostFirewallSubsystem(Subsystem):
 
     def _idle_seconds(self, assignment: HostAssignment | None) -> float | None:
         firewall, probation = self.reconciler, self.reconciler.probation
-        if probation.trial or firewall.obstacle or firewall.disk_error:
+        if probation.trial or firewall.obstacle or firewall.disk_error or firewall.is_handover_due:
             return CHECK_SECONDS
         if assignment and probation.failed and probation.is_due(assignment, probation.failed.retry_at):
             return max(probation.failed.retry_at - time.monotonic(), CHECK_SECONDS)
-        return None
+        return REFRESH_SECONDS if probation.confirmed else None
 
     def _publish(self, assignment: HostAssignment | None) -> None:
         """Report the progress with the assignment that the last step has seen."""

@@ -9,10 +9,17 @@ from cilia.concurrency.notify import Signal
 from cilia.contracts.ids import Identity
 from cilia.contracts.tables import DNS_PROTOCOLS
 from services.agent.security.policy.automata import Automata
+from services.agent.security.policy.automaton_maps import automaton_id, entry_for
 from services.agent.security.policy.cleanup import Cleanups
-from services.agent.security.policy.instructions import UNREALISED, PutEntries, RealisedPolicy, name_rule_entries
+from services.agent.security.policy.instructions import (
+    UNREALISED,
+    Entries,
+    PutEntries,
+    RealisedPolicy,
+    name_rule_entries,
+)
 from services.agent.security.policy.maps import PolicyMaps
-from services.agent.security.policy.plan import Plan, inherit_entries
+from services.agent.security.policy.plan import Plan, SlotChange, inherit_entries, plan
 from services.agent.security.policy.slots import Slots
 
 SynchronizeRcu = Callable[[], Awaitable[None]]
@@ -31,6 +38,8 @@ class SlotContents:
         taken = {found.identity: slot for slot, found in left.items() if found.identity}
         self._slots = Slots(maps.slots, taken)
         self._entries = sum(len(realised.entries) + len(realised.leftover) for realised in self._slot_policies.values())
+        self.pinned: set[Identity] = set()
+        """Subjects whose entries come from the agent itself."""
         self.dns_rules_changed = Signal[[]]()
         """Emitted after a policy with rules about names has been activated or replaced."""
 
@@ -86,12 +95,35 @@ class SlotContents:
         Args:
             heirs: New identity -> the identity whose verdicts it inherits.
         """
+        pinned = set(map(self.slot, self.pinned))  # they number their peers themselves
         for slot, realised in self._slot_policies.items():
-            added = inherit_entries(realised.entries, heirs)
+            added = {} if slot in pinned else inherit_entries(realised.entries, heirs)
             if added and len(added) <= self._free_entries:
                 self._maps.execute([PutEntries(slot, realised.version.set, added)])
                 self._entries += len(added)
                 self._slot_policies[slot] = replace(realised, entries={**realised.entries, **added})
+
+    def pin(self, subject: Identity, rows: Entries) -> bool:
+        """Write a policy that has no shard. Return False if the caller must try again shortly.
+
+        Raises:
+            NoPolicySlot, PatternsDoNotFit, PolicyDoesNotFit: The maps have no room for it.
+        """
+        slot = self._slots.assign(subject)
+        self.pinned.add(subject)
+        self._maps.store_identity(slot, subject)
+        self._automata.want(subject, rows.values())
+        if slot in self.cleanups.busy or not self._automata.are_settled(subject):
+            return False
+        desired = {key: entry_for(automaton_id(row.names)) if row.names else row for key, row in rows.items()}
+        change = SlotChange(slot, subject, self.policy_of(subject), desired)
+        steps = plan([change], policy_epoch=self._maps.policy_epoch, free=self._free_entries)
+        if refusal := self._automata.why_refused(subject) or next(iter(steps.refused), None):
+            raise refusal
+        self._apply(steps)
+        if steps.cleanup:
+            self.cleanups.add([slot], steps.cleanup, lambda: None)
+        return True
 
     def record_repair(self, slot: int, realised: RealisedPolicy) -> None:
         """Record the policy of a slot after a repair, which does not change the entry count."""

@@ -147,6 +147,11 @@ class PolicyReconciler(SlotContents):
             self._resolved.drop_shard(str(identity))
             self._enqueue([identity])
 
+    def unpin(self, subject: Identity) -> None:
+        """Free the slot of a pinned policy."""
+        self.pinned.discard(subject)
+        self._enqueue([subject])
+
     def is_enforced(self, identity: Identity) -> bool:
         """Return True if any revision of the identity's policy is enforced."""
         realised = self.policy_of(identity)
@@ -249,7 +254,7 @@ class PolicyReconciler(SlotContents):
                 await self._activate_batch(free & self._wanted)
             if free:
                 self._progress.notify()
-            for identity in free - self._wanted:
+            for identity in free - self._wanted - self.pinned:
                 self._release_slot(identity)
             await self._release_sets()
 
