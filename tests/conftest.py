@@ -27,6 +27,18 @@ def remove_log_handlers():
         logging.root.removeHandler(handler)
 
 
+@pytest.fixture(scope="module", autouse=True)
+def free_simulations(request):
+    """Free a module's last simulation, so that its killed processes end in no unrelated test."""
+    yield
+    if "simulation" in request.node.nodeid:
+        from laboratory.simulation.machine.chance import without_collections
+
+        for _ in range(2):  # finalizers keep some objects for one more collection
+            with without_collections():
+                pass
+
+
 @pytest.hookimpl(wrapper=True)
 def pytest_make_collect_report(collector):
     with ExitStack() as stack:

@@ -24,7 +24,8 @@ receive a conflicting request. Stalls of the process itself are still detected a
 """
 PING_TIMEOUT_SECONDS: Final = 15.0
 
-_detectors: "WeakValueDictionary[Bus, StallDetector]" = WeakValueDictionary()
+_detectors: "WeakValueDictionary[int, StallDetector]" = WeakValueDictionary()
+"""By ``id(bus)``. A bus as the key would never be freed if its callbacks lead to its detector."""
 
 
 class StallDetector:
@@ -41,12 +42,12 @@ class StallDetector:
         self.timing = timing or LeaseTiming(clock)
         self._answered = self._ticked = clock()
         self._running = asyncio.Lock()
-        _detectors[bus] = self
+        _detectors[id(bus)] = self
 
     @classmethod
     def of(cls, bus: Bus, clock: Callable[[], float]) -> "StallDetector":
         """Return the connection's detector. A process without an election gets a new one."""
-        if (detector := _detectors.get(bus)) is None:
+        if (detector := _detectors.get(id(bus))) is None:
             detector = cls(bus, clock)
             detector.timing.is_alone = True
         return detector

@@ -1,6 +1,8 @@
 """Tests estimating how long requests may have waited while a process was stalled."""
 
 import asyncio
+import gc
+import weakref
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 
@@ -141,3 +143,12 @@ async def test_sole_replica_detects_own_stall_despite_pinging_nats_rarely() -> N
         assert setting.bus.pings <= 10
         setting.pause(1.1)
         assert setting.pauses.max_delay() >= 1.1
+
+
+def test_bus_that_refers_to_its_stall_detector_is_freed() -> None:
+    bus = FakeBus(Broker())
+    bus.callback = StallDetector(bus, lambda: 0.0).max_delay
+    reference = weakref.ref(bus)
+    del bus
+    gc.collect()
+    assert reference() is None
