@@ -24,6 +24,7 @@ LAYERS: Final = (
     "lib/table",
     "lib/ct",
     "lib/trace",
+    "lib/scratch",
     "lib/emit",
     "lib/nat",
     "lib/lb",

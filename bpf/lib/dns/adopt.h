@@ -8,11 +8,11 @@
 #include <stdbool.h>
 #include <bpf/bpf_helpers.h>
 
-#include "lib/dns/context.h"
 #include "lib/dns/name_lookup.h"
 #include "lib/dns/rules.h"
 #include "lib/dns/server.h"
 #include "lib/lookup/policy.h"
+#include "lib/scratch/dns.h"
 
 /* Find the DNS rules for the server of `dns->name_id`; returns false if there is none. */
 static __always_inline bool find_server_rules(struct dns_context *dns)

@@ -11,11 +11,11 @@
 #include <bpf/bpf_helpers.h>
 
 #include "lib/base/packet.h"
-#include "lib/dns/context.h"
 #include "lib/dns/parse.h"
 #include "lib/emit/reject.h"
 #include "lib/parse/fragment.h"
 #include "lib/parse/l4.h"
+#include "lib/scratch/dns.h"
 
 #define MAX_EDNS_BYTES  1232 /* fits the smallest IPv6 MTU */
 #define MAX_REPLY_BYTES 272  /* the header and the longest question, in whole words */

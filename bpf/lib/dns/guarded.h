@@ -11,8 +11,8 @@
 #include <bpf/bpf_helpers.h>
 
 #include "lib/base/address.h"
-#include "lib/dns/context.h"
 #include "lib/dns/parse.h"
+#include "lib/scratch/dns.h"
 #include "maps/host_firewall.h"
 
 /* Return true if `dns->name` is the name of a server that the node needs. */

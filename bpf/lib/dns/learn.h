@@ -10,12 +10,12 @@
 #include "lib/base/barrier.h"
 #include "lib/base/config.h"
 #include "lib/base/copy.h"
-#include "lib/dns/context.h"
 #include "lib/dns/parse.h"
 #include "lib/dns/probe.h"
 #include "lib/dns/server.h"
 #include "lib/dns/sets.h"
 #include "lib/dns/use.h"
+#include "lib/scratch/dns.h"
 #include "maps/dns_cache.h"
 
 /* Once a name has had this many addresses, its further addresses are evicted first. A name whose

@@ -9,10 +9,10 @@
 #include "lib/base/address.h"
 #include "lib/base/barrier.h"
 #include "lib/base/copy.h"
-#include "lib/dns/context.h"
 #include "lib/dns/probe.h"
 #include "lib/dns/sets.h"
 #include "lib/dns/use.h"
+#include "lib/scratch/dns.h"
 #include "maps/dns_cache.h"
 
 /* Marks the ID of a name of the observed cache, where IDs of both caches are mixed. */

@@ -7,7 +7,7 @@
 #include <bpf/bpf_helpers.h>
 
 #include "lib/base/copy.h"
-#include "lib/dns/context.h"
+#include "lib/scratch/dns.h"
 #include "maps/dns_event.h"
 #include "maps/dns_proxy.h"
 

@@ -12,8 +12,8 @@
 #include <stdbool.h>
 #include <bpf/bpf_helpers.h>
 
-#include "lib/dns/context.h"
 #include "lib/dns/sets.h"
+#include "lib/scratch/dns.h"
 #include "maps/dns_cache.h"
 #include "maps/dns_event.h"
 

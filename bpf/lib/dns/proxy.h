@@ -15,11 +15,11 @@
 #include "lib/base/packet.h"
 #include "lib/ct/entry.h"
 #include "lib/ct/key.h"
-#include "lib/dns/context.h"
 #include "lib/dns/guarded.h"
 #include "lib/dns/host_proxy.h"
 #include "lib/dns/inspect.h"
 #include "lib/parse/cursor.h"
+#include "lib/scratch/dns.h"
 #include "maps/conntrack.h"
 #include "maps/dns_proxy.h"
 

@@ -8,9 +8,9 @@
 #include <bpf/bpf_helpers.h>
 
 #include "lib/base/packet.h"
-#include "lib/dns/context.h"
 #include "lib/dns/parse.h"
 #include "lib/dns/sets.h"
+#include "lib/scratch/dns.h"
 #include "maps/dns_cache.h"
 
 #define QUERY_TIMEOUT_US 30000000

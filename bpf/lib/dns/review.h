@@ -7,13 +7,13 @@
 #include <bpf/bpf_helpers.h>
 
 #include "lib/base/barrier.h"
-#include "lib/dns/context.h"
 #include "lib/dns/name_lookup.h"
 #include "lib/dns/server.h"
 #include "lib/dns/use.h"
 #include "lib/lookup/host.h"
 #include "lib/lookup/locate.h"
 #include "lib/lookup/policy.h"
+#include "lib/scratch/dns.h"
 #include "maps/dns_use.h"
 
 /* Read a request and its pod's policy; returns false if the pod is unknown. */

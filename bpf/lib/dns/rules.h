@@ -9,8 +9,8 @@
 #include <bpf/bpf_endian.h>
 #include <bpf/bpf_helpers.h>
 
-#include "lib/dns/context.h"
 #include "lib/lookup/policy.h"
+#include "lib/scratch/dns.h"
 #include "maps/dns_pattern.h"
 #include "maps/event.h"
 #include "maps/policy.h"

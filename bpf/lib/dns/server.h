@@ -13,11 +13,11 @@
 #include "lib/base/address.h"
 #include "lib/base/barrier.h"
 #include "lib/base/copy.h"
-#include "lib/dns/context.h"
 #include "lib/dns/use.h"
 #include "lib/lookup/cluster.h"
 #include "lib/lookup/host.h"
 #include "lib/lookup/locate.h"
+#include "lib/scratch/dns.h"
 #include "maps/dns_use.h"
 
 /* Time for which a deleted pod's address is not reused (services/agent/network/node/pool.py). */

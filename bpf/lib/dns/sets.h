@@ -11,7 +11,7 @@
 #include <bpf/bpf_helpers.h>
 
 #include "lib/base/config.h"
-#include "lib/dns/context.h"
+#include "lib/scratch/dns.h"
 #include "maps/address.h"
 #include "maps/dns_cache.h"
 

@@ -8,8 +8,8 @@
 
 #include "lib/base/barrier.h"
 #include "lib/base/config.h"
-#include "lib/dns/context.h"
 #include "lib/dns/sets.h"
+#include "lib/scratch/dns.h"
 #include "maps/dns_use.h"
 
 static __always_inline __u32 last_sweep(void)

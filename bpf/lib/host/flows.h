@@ -12,9 +12,9 @@
 #include "lib/base/clock.h"
 #include "lib/base/config.h"
 #include "lib/base/packet.h"
-#include "lib/dns/context.h"
 #include "lib/policy/decision.h"
 #include "lib/policy/host.h"
+#include "lib/scratch/dns.h"
 
 #define HOST_IDLE_SECONDS 180 /* lifetime of an idle flow other than TCP */
 

@@ -16,13 +16,13 @@
 #include "lib/base/drop_reasons.h"
 #include "lib/base/mark.h"
 #include "lib/base/packet.h"
-#include "lib/dns/context.h"
 #include "lib/dns/datagram.h"
 #include "lib/dns/inspect.h"
 #include "lib/dns/proxy.h"
 #include "lib/emit/reject.h"
 #include "lib/parse/l4.h"
 #include "lib/pipeline/stage.h"
+#include "lib/scratch/dns.h"
 #include "lib/trace/drop.h"
 
 /* Rewrite a pod's query into an empty response with `rcode`, and send that back to the pod. */

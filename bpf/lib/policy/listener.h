@@ -10,13 +10,13 @@
 #include <bpf/bpf_helpers.h>
 
 #include "lib/base/packet.h"
-#include "lib/dns/context.h"
 #include "lib/dns/name_lookup.h"
 #include "lib/dns/rules.h"
 #include "lib/lookup/locate.h"
 #include "lib/lookup/policy.h"
 #include "lib/policy/authentication.h"
 #include "lib/policy/decision.h"
+#include "lib/scratch/dns.h"
 #include "maps/conntrack.h"
 #include "maps/endpoint.h"
 #include "maps/http_proxy.h"

@@ -10,13 +10,13 @@
 #include <bpf/bpf_helpers.h>
 
 #include "lib/dns/adopt.h"
-#include "lib/dns/context.h"
-#include "lib/dns/proxy.h"
 #include "lib/dns/name_lookup.h"
+#include "lib/dns/proxy.h"
 #include "lib/dns/rules.h"
 #include "lib/lookup/locate.h"
 #include "lib/lookup/policy.h"
 #include "lib/policy/decision.h"
+#include "lib/scratch/dns.h"
 #include "maps/address.h"
 #include "maps/conntrack.h"
 
