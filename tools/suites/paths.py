@@ -9,7 +9,7 @@ from typing import Final
 from tools.suites.catalog import InCi, Suite
 
 _CODE: Final = "(?:cilia|services|bpf|deploy|laboratory)/"
-_AGENT_GROUP: Final = "services/agent(?:/(?:datapath|lb|monitoring|network|pods|security)(?=/))?+"
+_AGENT_GROUP: Final = "services/agent(?>/(?:datapath|lb|monitoring|network|pods|security)(?=/)|)"
 _PACKAGE: Final = re.compile(rf"(?:{_AGENT_GROUP}|bpf/lib|services|cilia|deploy)/(?!agent/)[^/]+/")
 """Directories that paths.toml must assign to a suite."""
 

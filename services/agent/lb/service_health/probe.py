@@ -14,7 +14,8 @@ from services.agent.lb.service_health.results import Target
 
 MAX_BYTES: Final = 4096
 FIRST_BACKOFF_SECONDS, MAX_BACKOFF_SECONDS = 0.01, 1.0
-STATUS_LINE: Final = re.compile(rb"(?:HTTP/1\.1 1\d\d(?:[^\r]*+\r\n)(?:[^\r]++\r\n)*+\r\n)*+HTTP/1\.[01] ([2-9]\d\d)\s")
+# The groups are not possessive, because Python before 3.11.5 matches such groups wrongly.
+STATUS_LINE: Final = re.compile(rb"(?:HTTP/1\.1 1\d\d(?:[^\r]*+\r\n)(?:[^\r]++\r\n)*\r\n)*HTTP/1\.[01] ([2-9]\d\d)\s")
 """Matches the final status of a response, after any interim responses (RFC 9110, 15.2)."""
 LOCAL_ERRORS: Final = frozenset((errno.EADDRNOTAVAIL, errno.ENOBUFS, errno.ENOMEM))
 
