@@ -17,11 +17,11 @@ import os
 import shutil
 import textwrap
 import tomllib
-from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, replace
-from functools import cache, reduce
+from functools import reduce
 from pathlib import Path
-from typing import Any, NewType, NoReturn, TypeVar, get_origin
+from typing import NewType, NoReturn, TypeVar, get_origin
 
 import msgspec
 from msgspec import NODEFAULT, Struct
@@ -105,9 +105,6 @@ class Value:
 
 Values = dict[tuple[str, ...], Value]
 
-_fields_of: Callable[[Any], tuple[msgspec.structs.FieldInfo, ...]] = cache(msgspec.structs.fields)
-"""Cached, because msgspec evaluates all annotations of a Struct on each call."""
-
 
 def load(
     config_type: type[C], argv: Sequence[str], environment: Mapping[str, str] | None = None, *, program: str = "cilia"
@@ -181,7 +178,7 @@ def _is_group(kind: object) -> bool:
 
 def settings_of(config_type: object, path: tuple[str, ...] = ()) -> Iterator[Setting]:
     """Yield the settings that a Struct has, those of its groups included."""
-    for field in _fields_of(config_type):
+    for field in msgspec.structs.fields(config_type):  # type: ignore[arg-type]
         here = (*path, field.name)
         if field.type is Sources:
             continue
@@ -202,7 +199,7 @@ def groups_of(config_type: type, path: tuple[str, ...] = (), description: str = 
     """Yield the top level of a Struct, and then its nested groups. This reads source files."""
     own = tuple(setting for setting in settings_of(config_type, path) if setting.path[:-1] == path)
     yield Group(".".join(path), config_type, description or describe_class(config_type), own)
-    for field in _fields_of(config_type):
+    for field in msgspec.structs.fields(config_type):
         if _is_group(field.type) and field.type is not Sources:
             yield from groups_of(field.type, (*path, field.name), describe_field(config_type, field.name))
 
@@ -282,7 +279,7 @@ def _walk_table(
 def _build_struct(config_type: type[C], path: tuple[str, ...], values: Values, present: object = None) -> C:
     """Build a Struct from ``values``. Other fields come from ``present`` or their defaults."""
     arguments: dict[str, object] = {}
-    for field in _fields_of(config_type):
+    for field in msgspec.structs.fields(config_type):  # type: ignore[arg-type]
         here, before = (*path, field.name), getattr(present, field.name, None)
         if field.type is Sources:
             named = {".".join(each): value.source for each, value in values.items()}
