@@ -2,6 +2,7 @@
 
 import asyncio
 import json
+from functools import partial
 
 from cilia.client.session import Session
 from cilia.contracts.agent import AGENT_SECRETS_WAIT
@@ -9,7 +10,7 @@ from cilia.contracts.gateway_labels import replica_labels
 from cilia.contracts.gateways import AGENT_GATEWAY_AWAIT, GATEWAYS, GatewayReplica, GatewayReplicas
 from cilia.contracts.loadbalancer import LOADBALANCER_DELETE, DeleteServices, GetObjects
 from cilia.contracts.messages import Empty
-from cilia.contracts.principals import SERVICES
+from cilia.contracts.principals import ELECTED, SERVICES
 from cilia.contracts.replicas import ReplicaStatus
 from cilia.contracts.secrets import POLICY_SECRET_FETCH, POLICY_SECRET_LIST, FetchSecrets, ListSecrets
 from cilia.rpc.calls import serve_node
@@ -34,6 +35,9 @@ async def test_only_a_replicas_node_gets_its_key_and_only_while_the_grant_exists
         parts = await Session(ann, "test").read(GATEWAYS)
         return any(getattr(each.value, "certificates", ()) and not each.value.is_closed for each in parts.values())
 
+    async def is_leading(component):
+        return (await ask(ann, component, "status", Empty(), ReplicaStatus)).leading or component not in ELECTED
+
     async def is_denied():
         return (await fetch()).denied == (NAME,)
 
@@ -42,8 +46,8 @@ async def test_only_a_replicas_node_gets_its_key_and_only_while_the_grant_exists
         secure.connected("agent.n1") as one,
         secure.connected("agent.n2") as two,
     ):
-        for component in SERVICES:  # the first Gateway is refused until they all run
-            await ask(ann, component, "status", Empty(), ReplicaStatus)
+        for component in SERVICES:  # the first Gateway is refused until they all have a leader
+            await wait_until(partial(is_leading, component))
         await ask(ann, "loadbalancer", "get", GetObjects(), Empty)
         await run(
             secure, "apply -f -", text=text_of(gateway(NAME), manifest("ReferenceGrant", "keys", "vault", **TERMS))
