@@ -15,6 +15,8 @@ CI_LIMIT_MINUTES: Final = 84
 """Suites that have not finished by then fail. The rest of CI's 90 minutes is for the setup."""
 CI_MINUTES: Final = CI_LIMIT_MINUTES / 2
 """Planned duration on two quiet cores, so that a host half as fast stays within the limit."""
+RESERVE_SHARE: Final = 0.25
+"""Part of the plan that only the most urgent suites may use. It lets slower hosts finish."""
 LATEST_COMMITS: Final = 5
 """Changes of this many commits rank by their age, and older ones by the number of files."""
 
@@ -39,8 +41,12 @@ def rotating_minutes(suites: Sequence[Suite]) -> float:
 def plan_run(suites: Sequence[Suite], changes: Changes) -> Plan:
     """Go through the suites by rank, and choose each one that still fits."""
     plan = Plan({suite: "always" for suite in suites if suite.in_ci is InCi.ALWAYS}, {})
+    urgent: set[str] | None = None  # the file that selected the first rotating suite
     for suite, files in _rank([suite for suite in suites if suite not in plan.chosen], changes):
-        if suite.in_ci is InCi.ROTATING and sum(each.minutes for each in (*plan.chosen, suite)) <= CI_MINUTES:
+        is_urgent = urgent is None or bool(own_files(suite, [*urgent]))
+        limit = CI_MINUTES if is_urgent else CI_MINUTES * (1 - RESERVE_SHARE)
+        if suite.in_ci is InCi.ROTATING and sum(each.minutes for each in (*plan.chosen, suite)) <= limit:
+            urgent = set(files[:1]) if urgent is None else urgent
             plan.chosen[suite] = _describe(files)
         elif files:
             plan.left_out[suite] = _describe(files)

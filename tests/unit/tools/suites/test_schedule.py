@@ -52,6 +52,12 @@ def test_ci_without_changes_rotates_through_every_suite_that_fits_time_limit():
     assert set.union(*runs_for_every_hash({})) == {suite.name for suite in SUITES if suite.in_ci is not InCi.NEVER}
 
 
+def test_only_suites_of_newest_change_use_the_reserve():
+    owners = (Suite(name, "", "", 2, own_paths=(path,)) for name, path in (("a", "new"), ("b", "new"), ("c", "old")))
+    plan = plan_run([Suite("unit", "", "", CI_MINUTES - 10, InCi.ALWAYS), *owners], Changes("0", {"new": 1, "old": 2}))
+    assert [[each.name for each in part] for part in (plan.chosen, plan.left_out)] == [["unit", "a", "b"], ["c"]]
+
+
 def test_outdated_path_patterns_of_ci_suites_are_reported():
     suites = [
         Suite("a", "", "", 6, own_paths=("cilia/a/", "cilia/gone/")),
