@@ -26,7 +26,7 @@ MODULES: Final = (
     *("veth", "vxlan", "cls_bpf", "sch_ingress", "tun", "bridge"),  # the data plane and its tests
     *("tcp_diag", "udp_diag"),  # destroying sockets
     "wireguard",
-    *("crc32c_generic", "nft_chain_nat", "nft_nat", "nft_redir"),  # NAT in the tests of the host firewall
+    *("crc32c_generic", "nft_chain_nat", "nft_nat", "nft_redir"),  # NAT
 )
 BUSYBOX: Final = Path("/bin/busybox")
 
