@@ -162,9 +162,11 @@ class DropReason(IntEnum):
     SOURCE_RANGE = 177
     DENIED_BY_RULE = 181
     AUTH_REQUIRED = 189
+    NO_EGRESS_GATEWAY = 194
     UNENCRYPTED = 195
     TTL_EXCEEDED = 196
     POLICY_NOT_READY = 203
+    NO_EGRESS_IP = 204
     PROXY_LIMIT = 237
     PROXY_NOT_READY = 238
     PEER_NOT_READY = 239
@@ -184,6 +186,26 @@ class DropReason(IntEnum):
     UNKNOWN_NEXT_HOP = 253
     UNKNOWN_DEVICE = 254
     PROXY_RESET = 255
+
+
+class EgressFrame(IntEnum):
+    """``enum egress_frame``."""
+
+    NONE = 0
+    DATA = 1
+    REPLY = 2
+    PROBE = 3
+    ANSWER = 4
+    COPY = 5
+
+
+class EgressWire(IntEnum):
+    """``enum egress_wire``."""
+
+    VNI = 254
+    ETHERTYPE = 34997
+    LOCAL_INDEX = 49439
+    MAGIC = 40200050
 
 
 class EncryptedKind(IntEnum):

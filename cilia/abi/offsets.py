@@ -239,6 +239,23 @@ class DnsUseOffset(IntEnum):
     SERVER = 16
 
 
+class EgressHeaderOffset(IntEnum):
+    """Members of ``struct egress_header``."""
+
+    MAGIC = 0
+    KIND = 4
+    GROUP = 8
+
+
+class EgressProbeOffset(IntEnum):
+    """Members of ``struct egress_probe``."""
+
+    COOKIE = 0
+    NODE = 8
+    IPV4 = 12
+    IPV6 = 16
+
+
 class EndpointOffset(IntEnum):
     """Members of ``struct endpoint``."""
 

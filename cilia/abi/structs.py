@@ -1723,6 +1723,69 @@ class DnsUse(NamedTuple):
 DNS_USE: Final = Codec("struct dns_use", 48, DnsUse.pack, DnsUse.unpack)
 
 
+EGRESS_HEADER_FORMAT = Struct("=IB3xI")
+
+
+class EgressHeader(NamedTuple):
+    """``struct egress_header``, 12 bytes."""
+
+    magic: int  # __be32
+    kind: int  # __u8
+    group: int  # __be32
+
+    def pack(self) -> bytes:
+        return EGRESS_HEADER_FORMAT.pack(htonl(self.magic), self.kind, htonl(self.group))
+
+    @classmethod
+    def of(cls, v: tuple[Any, ...]) -> Self:
+        """Build from the values of the flat format."""
+        return tuple.__new__(cls, [ntohl(v[0]), v[1], ntohl(v[2])])
+
+    @classmethod
+    def unpack(cls, data: Buffer) -> Self:
+        return cls.of(EGRESS_HEADER_FORMAT.unpack(data))
+
+    @classmethod
+    def unpack_each(cls, data: Buffer) -> Iterator[Self]:
+        return map(cls.of, EGRESS_HEADER_FORMAT.iter_unpack(data))
+
+
+EGRESS_HEADER: Final = Codec("struct egress_header", 12, EgressHeader.pack, EgressHeader.unpack)
+
+
+EGRESS_PROBE_FORMAT = Struct("=8s4s4s16s")
+
+
+class EgressProbe(NamedTuple):
+    """``struct egress_probe``, 32 bytes."""
+
+    cookie: bytes  # __u8[8]
+    node: bytes  # __u8[4]
+    ipv4: bytes  # __u8[4]
+    ipv6: bytes  # __u8[16]
+
+    def pack(self) -> bytes:
+        return EGRESS_PROBE_FORMAT.pack(
+            exact(self.cookie, 8), exact(self.node, 4), exact(self.ipv4, 4), exact(self.ipv6, 16)
+        )
+
+    @classmethod
+    def of(cls, v: tuple[Any, ...]) -> Self:
+        """Build from the values of the flat format."""
+        return tuple.__new__(cls, [v[0], v[1], v[2], v[3]])
+
+    @classmethod
+    def unpack(cls, data: Buffer) -> Self:
+        return cls.of(EGRESS_PROBE_FORMAT.unpack(data))
+
+    @classmethod
+    def unpack_each(cls, data: Buffer) -> Iterator[Self]:
+        return map(cls.of, EGRESS_PROBE_FORMAT.iter_unpack(data))
+
+
+EGRESS_PROBE: Final = Codec("struct egress_probe", 32, EgressProbe.pack, EgressProbe.unpack)
+
+
 ENDPOINT_FORMAT = Struct("=IIHH6sB1x")
 
 

@@ -38,15 +38,17 @@ enum drop_reason {
 	/* A pod sent a packet to the VXLAN port, or an IP tunnel packet to a node. Also used for a
 	 * packet with an LB option that must not leave the node. */
 	DROP_ENCAP_PROHIBITED = 170,
-	DROP_INVALID_IDENTITY = 171, /* the tunnel key's identity is invalid for the source */
-	DROP_UNKNOWN_SENDER = 172,   /* tunnelled by a node that does not own the source address */
-	DROP_FRAGMENT_UNKNOWN = 175, /* the first fragment was not seen */
-	DROP_SOURCE_RANGE = 177,     /* the service's source ranges exclude the client */
-	DROP_DENIED_BY_RULE = 181,   /* a deny rule matches */
-	DROP_AUTH_REQUIRED = 189,    /* policy requires authentication, and the peer has none */
-	DROP_UNENCRYPTED = 195,      /* encryption is strict, and the packet is in clear text */
-	DROP_TTL_EXCEEDED = 196,     /* the TTL is too low to relay the packet to a backend */
-	DROP_POLICY_NOT_READY = 203, /* a local endpoint's policy is not enforced yet */
+	DROP_INVALID_IDENTITY = 171,  /* the tunnel key's identity is invalid for the source */
+	DROP_UNKNOWN_SENDER = 172,    /* tunnelled by a node that does not own the source address */
+	DROP_FRAGMENT_UNKNOWN = 175,  /* the first fragment was not seen */
+	DROP_SOURCE_RANGE = 177,      /* the service's source ranges exclude the client */
+	DROP_DENIED_BY_RULE = 181,    /* a deny rule matches */
+	DROP_AUTH_REQUIRED = 189,     /* policy requires authentication, and the peer has none */
+	DROP_NO_EGRESS_GATEWAY = 194, /* an egress policy applies, and no gateway works */
+	DROP_UNENCRYPTED = 195,       /* encryption is strict, and the packet is in clear text */
+	DROP_TTL_EXCEEDED = 196,      /* the TTL is too low to relay the packet to a backend */
+	DROP_POLICY_NOT_READY = 203,  /* a local endpoint's policy is not enforced yet */
+	DROP_NO_EGRESS_IP = 204,      /* the egress gateway has no usable address or route */
 
 	/* The remaining reasons exist only in Cilia. */
 

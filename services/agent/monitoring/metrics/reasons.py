@@ -29,5 +29,7 @@ DROP_REASON_LABELS: Final = {reason: reason.name.replace("_", " ").capitalize() 
     DropReason.AUTH_REQUIRED: "Authentication required",
     DropReason.UNENCRYPTED: "Traffic is unencrypted",
     DropReason.TTL_EXCEEDED: "TTL exceeded",
+    DropReason.NO_EGRESS_GATEWAY: "No egress gateway found",
+    DropReason.NO_EGRESS_IP: "No Egress IP configured",
 }
 """Values of the label ``reason``: Cilium's wording, or else the reason's name as a phrase."""
