@@ -261,6 +261,10 @@ class Config(Struct, frozen=True, kw_only=True):
     the agent fetches its certificate from the issuers in ``nats.servers_file`` into ``nats.tls``,
     and renews it.
     """
+    egress_gateway: bool = False
+    """Enforce CiliumEgressGatewayPolicies. It must be equal in all agents and in the loadbalancer
+    component.
+    """
     host_firewall: bool = False
     """Enforce the policies that select this node with ``nodeSelector``. It must be equal in all
     agents and in the policy component.

@@ -29,6 +29,8 @@ class Config(ReplicaConfig, frozen=True, kw_only=True):
     """
     reserved_ports: tuple[int, ...] = (22, 2379, 2380, 4222, 4240, 6443, 8472, 10_250)
     """Ports that cannot be host ports, because the nodes need them."""
+    egress_gateway: bool = False
+    """Accept CiliumEgressGatewayPolicies. It must be equal here and in all agents."""
     gateway: GatewayConfig = GatewayConfig()
     ingress: IngressConfig = IngressConfig()
 
