@@ -285,6 +285,10 @@ class Flow(Message, frozen=True, omit_defaults=True, gc=False):
     """The client is external, but has a node's address because of SNAT. Policy saw the client's
     identity, not the node's.
     """
+    egress_gateway: str = ""
+    """The node through which an egress gateway policy sends the flow out of the cluster."""
+    egress_address: str = ""
+    """The address that the gateway gives the pod's side of the flow."""
 
     @property
     def is_layer7(self) -> bool:

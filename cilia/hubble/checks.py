@@ -4,8 +4,9 @@ The server of Hubble's API checks these fields on each flow, in the form that th
 receive.
 """
 
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from fnmatch import fnmatchcase
+from ipaddress import IPv4Network, IPv6Network, ip_address, ip_network
 from operator import attrgetter
 
 from cilia.contracts.label_selectors import LabelSelector
@@ -28,6 +29,8 @@ def read_checks(given: Proto) -> Iterator[Check]:
     yield from _endpoint_checks(given, "destination")
     if given.encrypted:
         yield lambda flow: flow.IP.encrypted in given.encrypted
+    if networks := read_each(given, "source_ip_xlated", lambda text: ip_network(text, strict=False)):
+        yield lambda flow: _is_within(flow.IP.source_xlated, networks)
     if given.interface:
         yield lambda flow: any(_matches_interface(flow.interface, each) for each in given.interface)
     if patterns := read_each(given, "node_name", node_pattern):
@@ -62,6 +65,13 @@ def _endpoint_checks(given: Proto, side: str) -> Iterator[Check]:
     workloads = getattr(given, f"{side}_workload")
     if any(each.kind for each in workloads):
         yield lambda flow: any(_is_workload(own, each) for own in end(flow).workloads for each in workloads)
+
+
+def _is_within(address: str, networks: Iterable[IPv4Network | IPv6Network]) -> bool:
+    try:
+        return bool(address) and any(ip_address(address) in each for each in networks)
+    except ValueError:  # a node may send any text
+        return False
 
 
 def _is_workload(workload: Proto, wanted: Proto) -> bool:

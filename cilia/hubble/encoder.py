@@ -336,6 +336,8 @@ def _template_key(flow: Flow) -> tuple[object, ...]:
         flow.egress,
         flow.next_hop,
         flow.encrypted,
+        flow.egress_gateway,
+        flow.egress_address,
         not flow.source_id,
         not flow.destination_id,
         flow.source and ":" in flow.source,

@@ -22,7 +22,7 @@ from cilia.hubble.schema import Proto
 from cilia.proxy.flow_conditions import condition
 
 T = TypeVar("T")
-ABSENT_FIELDS: Final = ("source_ip_xlated", "trace_id", "ip_trace_id")
+ABSENT_FIELDS: Final = ("trace_id", "ip_trace_id")
 """Filter fields for data that Cilia's flows lack. A filter that sets one matches nothing."""
 FAMILIES: Final = {1: 4, 2: 6}
 PROTOCOLS: Final = ("tcp", "udp", "sctp", "icmp", "icmpv4", "icmpv6", "igmp", "vrrp", *LAYERS, "kafka")

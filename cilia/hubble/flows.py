@@ -16,7 +16,7 @@ from cilia.contracts.times import format_rfc3339
 from cilia.flows.selection import FlowEnd, ends_of
 from cilia.hubble.dns import layer7_of, summary_of
 from cilia.hubble.events import POLICY_VERDICT, TRACE, FlowEvent, Origin, event_type_of, is_redirected, main_event
-from cilia.hubble.headers import describe_header, layer4_of
+from cilia.hubble.headers import describe_egress, describe_header, layer4_of
 from cilia.hubble.http import http_layer7, http_summary
 from cilia.hubble.reasons import DROP_REASONS, reason_number
 from cilia.hubble.schema import Proto, message_class, timestamp
@@ -50,6 +50,8 @@ def response_of(flow: FlowEvent, cluster: str, node_labels: Sequence[str] = ()) 
     place = place_fields(cluster, flow.node, node_labels, flow.interface, flow.interface_name)
     seen = {"time": timestamp(flow.time_ns), "node_name": place["node_name"]}
     addresses = {"source": flow.source, "destination": flow.destination, "ipVersion": f"IPv{flow.family}"}
+    if not flow.is_reply:
+        addresses["source_xlated"] = flow.egress_address
     fields: dict[str, Any] = {
         "uuid": uuid_of(flow, flow.origin),
         "emitter": {"name": "Cilia", "version": __version__},
@@ -120,6 +122,8 @@ def _summary(flow: Flow) -> str:
     text = summary_of(flow.dns, is_answer=flow.is_reply) if flow.dns else describe_header(flow)
     if flow.next_hop == "reset":
         text += "; connection reset"
+    if flow.egress_gateway:
+        text += f"; via {describe_egress(flow)}"
     if flow.expired_name:
         text += f"; {flow.expired_name} expired at {format_rfc3339(flow.names_expired_ns)}"
     return f"{text}; {flow.reason}" if flow.reason and reason_number(flow) not in DROP_REASONS else text

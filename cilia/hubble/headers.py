@@ -48,6 +48,11 @@ def layer4_of(flow: Flow) -> dict[str, Any] | None:
     return {flow.header.upper(): header} if flow.header in WITH_PORTS else None
 
 
+def describe_egress(flow: Flow) -> str:
+    """Return a flow's egress gateway, with its address if that is known."""
+    return f"egress gateway {flow.egress_gateway}" + (f" as {flow.egress_address}" if flow.egress_address else "")
+
+
 def describe_header(flow: Flow) -> str:
     """Return the ``Summary`` of a packet."""
     if flow.header in ICMP_TYPES:

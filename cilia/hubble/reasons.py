@@ -34,9 +34,11 @@ DROP_REASONS: Final[dict[int, str]] = {
     DropReason.SOURCE_RANGE: "DENIED_BY_LB_SRC_RANGE_CHECK",
     DropReason.DENIED_BY_RULE: "POLICY_DENY",
     DropReason.AUTH_REQUIRED: "AUTH_REQUIRED",
+    DropReason.NO_EGRESS_GATEWAY: "NO_EGRESS_GATEWAY",
     DropReason.UNENCRYPTED: "UNENCRYPTED_TRAFFIC",
     DropReason.TTL_EXCEEDED: "TTL_EXCEEDED",
     DropReason.POLICY_NOT_READY: "DROP_EP_NOT_READY",
+    DropReason.NO_EGRESS_IP: "DROP_NO_EGRESS_IP",
 }
 """Hubble's names for the drop reasons that Cilium also has. Others have only a numeric code."""
 REASON_NUMBERS: Final = {each.name.lower().replace("_", "-"): int(each) for each in DropReason} | {"too-big": 136}

@@ -14,6 +14,7 @@ from cilia.dns.message import Rcode
 from cilia.flows.selection import FlowEnd, ends_of
 from cilia.flows.traffic import entity_of
 from cilia.hubble.events import events_of
+from cilia.hubble.headers import describe_egress
 from cilia.hubble.http import http_summary
 
 DEFAULT_DENY: Final = "policy-denied"
@@ -39,6 +40,8 @@ def describe_flow(flow: Flow) -> str:
     first, second = (describe_peer(flow, end) for end in by_role(flow))
     if flow.frontend:
         second += f" via {describe_service(flow)}"
+    if flow.egress_gateway:
+        second += f" via {describe_egress(flow)}"
     seen = f"{format_clock(flow)} {flow.node}".strip()
     line = f"{seen}: {first} {'<-' if flow.is_reply else '->'} {second} {describe_packet(flow)}"
     return f"{line} {describe_verdict(flow)}{_HOPS.get(flow.next_hop, '')}{' (encrypted)' if flow.encrypted else ''}"

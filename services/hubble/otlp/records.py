@@ -90,6 +90,8 @@ def _attributes(flow: Flow) -> Iterator[tuple[str, str | int | tuple[str, ...] |
         yield f"{EVENT}.{field}", getattr(flow, field)
     yield f"{EVENT}.frontend.address", flow.frontend
     yield f"{EVENT}.frontend.port", flow.frontend_port
+    yield f"{EVENT}.egress.gateway", flow.egress_gateway
+    yield f"{EVENT}.egress.address", flow.egress_address
     yield f"{EVENT}.names_expired_ns", flow.names_expired_ns
     if flow.dns:
         yield "dns.question.name", flow.dns.query
