@@ -29,7 +29,7 @@ _COMMAND_GROUPS: Final[Mapping[str, Collection[str]]] = {
         "version",
     ),
     "local": ("cluster", "demo"),
-    "network": ("bgp", "fqdn", "identity", "ip", "ipam", "map", "node"),
+    "network": ("bgp", "egress", "fqdn", "identity", "ip", "ipam", "map", "node"),
     "objects": OBJECT_COMMANDS,
     "observe": ("at", "events", "flows", "monitor", "ui"),
 }

@@ -49,6 +49,7 @@ COMMANDS: Final = {
     "service": Command("manage load-balanced Services", ("services", "svc")),
     "gateway": Command("show gateways, and explain how they route a URL", ("gateways",)),
     "bgp": Command("show BGP sessions and advertised routes"),
+    "egress": Command("show egress gateways, their addresses and their health"),
     "encrypt": Command("manage WireGuard encryption between nodes"),
     "map": Command("inspect the BPF maps of a node", ("maps",)),
     "monitor": Command("show live flows, verdicts and drops"),
@@ -159,7 +160,7 @@ def _object_command(subcommand: str, word: str = "") -> CommandLine | None:
 def _put_command_first(subcommand: str, word: str = "") -> list[str]:
     command, _, name = word.partition("/")
     # In 'cilia explain gateway db 80', 'gateway' is a pod.
-    if ALIASES.get(command.lower()) in (None, "gateway") and KUBECTL_VERBS[subcommand]:
+    if ALIASES.get(command.lower()) in (None, "gateway", "egress") and KUBECTL_VERBS[subcommand]:
         command, name = KUBECTL_VERBS[subcommand], word
     if command in ("events", "flows", "status") and subcommand in ("get", "list"):
         subcommand = ""

@@ -208,9 +208,9 @@ class Side(Message, frozen=True):
     """A statement about a secret that must be true for the rules to allow the request."""
     blocked_by: str = ""
     """Why the pod's node drops the flow whatever the rules say: ``lockdown``, ``labels``,
-    ``policy-not-ready``, ``peer-not-ready``, ``secret``, ``no-frontend``, ``no-backend`` or
-    ``source-range``. Only the command line sets it. Unless the rules deny the flow too, ``because``
-    is then ``prohibited``.
+    ``policy-not-ready``, ``peer-not-ready``, ``secret``, ``no-frontend``, ``no-backend``,
+    ``source-range``, ``no-egress-gateway`` or ``no-egress-ip``. Only the command line sets it.
+    Unless the rules deny the flow too, ``because`` is then ``prohibited``.
     """
     secrets: tuple[str, ...] = ()
     """Secrets, as ``namespace/name``, without which Envoy refuses the flow."""
@@ -233,6 +233,22 @@ class BackendVerdict(Message, frozen=True):
     port: int
     pod: str
     allowed: bool
+
+
+class EgressPath(Message, frozen=True):
+    """How a new flow of a pod leaves the cluster under an egress gateway policy."""
+
+    pod: str
+    policy: str
+    gateway: str = ""
+    """The gateway that the pod's node uses now."""
+    address: str = ""
+    standbys: tuple[str, ...] = ()
+    """The other gateways that respond to the pod's node."""
+    drop: str = ""
+    """The drop reason, if the flow cannot leave."""
+    problem: str = ""
+    """Why the flow is dropped, or why its gateway is unknown."""
 
 
 class Explained(Message, frozen=True):
@@ -261,6 +277,8 @@ class Explained(Message, frozen=True):
     """How the client's node selects a backend, if it does not use all backends of the service."""
     has_host_firewall: bool = False
     """The cluster's host firewall is on."""
+    egress_paths: tuple[EgressPath, ...] = ()
+    """The source's pods that an egress gateway policy applies to. Only the command line sets it."""
 
     @property
     def is_proxied(self) -> bool:

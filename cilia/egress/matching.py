@@ -85,6 +85,11 @@ def resolve_prefixes(selections: Sequence[Selection]) -> dict[Network, Selection
 
 def match(selections: Sequence[Selection], destination: str) -> Selection | None:
     """Return the selection that applies to an address outside the cluster, if any."""
-    address, entries = ip_address(destination), resolve_prefixes(selections)
+    return look_up(resolve_prefixes(selections), destination)
+
+
+def look_up(entries: Mapping[Network, Selection | None], destination: str) -> Selection | None:
+    """Return the entry of the longest prefix that contains an address."""
+    address = ip_address(destination)
     covering = [network for network in entries if address in network]
     return entries[max(covering, key=lambda each: each.prefixlen)] if covering else None

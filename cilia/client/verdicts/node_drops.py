@@ -8,6 +8,7 @@ from msgspec.structs import replace
 
 from cilia.client.session import Session
 from cilia.client.verdicts.dns_cache import MAX_PODS, Explain, find_pods
+from cilia.client.verdicts.egress_paths import EgressPaths
 from cilia.client.verdicts.live_state import find_unusable_secrets, is_unencrypted
 from cilia.contracts.agent import AGENT_ENDPOINT_LIST, EndpointState, LocalEndpoint
 from cilia.contracts.explanations import POLICY_EXPLAIN, Explained, ExplainFlow, Side, VerdictReason
@@ -30,6 +31,10 @@ class NodeDrops:
     _can_find_pods: bool = True
     _is_unencrypted: bool | None = None
     _unusable_secrets: set[str] | None = None
+    _egress: EgressPaths = field(init=False)
+
+    def __post_init__(self) -> None:
+        self._egress = EgressPaths(self.session)
 
     async def evaluate(self, request: ExplainFlow) -> Explained:
         """Return the policy component's verdict, given the host firewalls that agents report."""
@@ -61,7 +66,8 @@ class NodeDrops:
             egress = _with_deny_response(egress, self._reported(sources))
         ingress = self._apply_drops(explained.ingress, destinations, sources, explained.egress.node)
         is_allowed = explained.allowed and not (egress.blocked_by or ingress.blocked_by)
-        return replace(explained, allowed=is_allowed, egress=egress, ingress=ingress)
+        explained = replace(explained, allowed=is_allowed, egress=egress, ingress=ingress)
+        return await self._egress.add_to(explained, self._reported(sources))
 
     async def _evaluate_again(
         self, explained: Explained, request: ExplainFlow, sources: Sequence[Endpoint], destinations: Sequence[Endpoint]

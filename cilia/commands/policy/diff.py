@@ -5,19 +5,25 @@ matched.
 """
 
 import argparse
+from collections.abc import Collection
 from dataclasses import replace
 from enum import StrEnum
 from typing import assert_never
 
+from msgspec import structs
+
 from cilia.client.formatting import count, format_time, join_few
 from cilia.commands.arguments import Parsers, add_namespace, add_output, add_repeatable, command
 from cilia.commands.output import Output, inform
-from cilia.commands.policy.files import add_file_options, read_policies
+from cilia.commands.policy.egress_changes import DiffManifests, egress_name, print_source_changes, split_policies
+from cilia.commands.policy.files import add_file_options, read_files
 from cilia.commands.policy.names import find_named
 from cilia.commands.policy.recorded import RecordedInput, add_flow_options, with_recorded
+from cilia.contracts.egress import EgressPolicy
 from cilia.contracts.tables import policy_name
-from cilia.errors import BadInput
+from cilia.errors import BadInput, Unknown
 from cilia.policy.observed.comparison import SOME_NODES, FlowChange, PolicyDiff
+from cilia.policy.observed.egress import SourceChange, compare_sources
 from cilia.policy.observed.families import ONE_FAMILY
 from cilia.policy.observed.flows import with_names
 from cilia.policy.observed.usage import RuleUse, count_rule_usage
@@ -34,15 +40,16 @@ class FailOn(StrEnum):
 
     def is_met(self, found: PolicyDiff) -> bool:
         """Return True if the diff contains a verdict change of this kind."""
+        drops = any(each.is_dropped for each in found.source_changes)
         match self:
             case FailOn.DENIED:
-                return bool(found.newly_denied)
+                return bool(drops or found.newly_denied)
             case FailOn.CUT:
-                return bool(found.reset or (found.newly_denied and not found.is_audited))
+                return bool(drops or found.reset or (found.newly_denied and not found.is_audited))
             case FailOn.ALLOWED:
                 return bool(found.newly_allowed)
             case FailOn.ANY:
-                return bool(found.newly_denied or found.newly_allowed)
+                return bool(found.newly_denied or found.newly_allowed or found.source_changes)
             case FailOn.NEVER:
                 return False
             case _:
@@ -58,6 +65,7 @@ def add_subcommands(subcommands: Parsers) -> None:
         "show the recorded flows whose verdict a policy change would alter",
         "  cilia policy diff -f new.yaml\n"
         "  cilia policy diff --delete shop/db --delete shop/web\n"
+        "  cilia policy diff --delete cegp/partner  # an egress gateway policy\n"
         "  # without a cluster:\n  cilia policy diff --flows flows.json --policies now/ -f new.yaml\n\n"
         "exit codes: 0 no verdict change matches --fail-on, 1 at least one does, 2 invalid input\n",
     )
@@ -99,14 +107,32 @@ def run_diff(arguments: argparse.Namespace, recorded: RecordedInput) -> int:
         raise BadInput("policy diff", "specify new policies with -f, or policies to remove with --delete")
     if recorded.policies is None and arguments.delete:
         raise BadInput("--delete", "with --flows, specify the current policies with --policies")
-    puts = read_policies(arguments) if arguments.files else {}
-    removes = [find_named(arguments, recorded.policies or {}, name) for name in arguments.delete]
+    manifests = DiffManifests(arguments.namespace, True, arguments.strict)
+    puts, egress_puts = split_policies(read_files(arguments, manifests) if arguments.files else {})
+    egress_removes = {*filter(None, map(egress_name, arguments.delete))}
+    removes = [
+        find_named(arguments, recorded.policies or {}, name) for name in arguments.delete if not egress_name(name)
+    ]
     found = recorded.compare([replace(put, policy=replace(put.policy, shadow=False)) for put in puts.values()], removes)
+    if egress_puts or egress_removes:
+        found = structs.replace(found, source_changes=_compare_egress(recorded, egress_puts.values(), egress_removes))
     if arguments.output.is_data:
         arguments.output.data(found)
     else:
-        print_diff(arguments.output, found)
+        if puts or removes:
+            print_diff(arguments.output, found)
+        if egress_puts or egress_removes:
+            print_source_changes(arguments.output, found.source_changes)
     return int(arguments.fail_on.is_met(found) or (arguments.require_certain and bool(found.uncertain)))
+
+
+def _compare_egress(
+    recorded: RecordedInput, puts: Collection[EgressPolicy], removes: set[str]
+) -> tuple[SourceChange, ...]:
+    state = recorded.egress()
+    if missing := removes - state.policies.keys():
+        raise Unknown("egress gateway policy", min(missing), state.policies)
+    return compare_sources(recorded.observed, state, puts, removes)
 
 
 def print_diff(output: Output, found: PolicyDiff) -> None:

@@ -16,6 +16,7 @@ from cilia.commands.arguments import add_repeatable, add_since
 from cilia.commands.kubernetes.choice import cluster_named
 from cilia.commands.observe.record import add_addresses, fetch_flows, find_pods_of
 from cilia.commands.output import hint_if_slow, inform, warn
+from cilia.commands.policy.egress_changes import DiffManifests, fetch_egress, split_policies
 from cilia.commands.policy.files import read_file, read_manifests
 from cilia.commands.session import open_session
 from cilia.contracts.flows import ListFlows, RecordedFlow
@@ -29,9 +30,9 @@ from cilia.policy.engine.node_criteria import criteria_of
 from cilia.policy.engine.options import Options
 from cilia.policy.engine.rules import Policy
 from cilia.policy.language.enforcement import KEY as ENFORCEMENT_KEY
-from cilia.policy.language.manifests import PolicyManifests
 from cilia.policy.language.parse import ParsedPolicy, enforcement_among
 from cilia.policy.observed.comparison import PolicyDiff, change_policies, compare
+from cilia.policy.observed.egress import EgressState
 from cilia.policy.observed.evaluator import FlowEvaluator, PodNodes, Workloads
 from cilia.policy.observed.flows import ObservedFlow, merge_flows
 from cilia.policy.observed.node_ends import ClusterNodes, NodeEnds, is_node
@@ -54,6 +55,7 @@ class RecordedInput:
             only if a rule requires authentication.
         audited_pods: Returns the pods that are in audit mode.
         nodes: Returns the nodes. It is called only if :meth:`needs_nodes`.
+        egress: Returns the egress gateway policies. It is called only if a change has one.
     """
 
     flows: list[RecordedFlow]
@@ -64,6 +66,7 @@ class RecordedInput:
     unencrypted_nodes: Callable[[], PodNodes | None] = lambda: None
     audited_pods: Callable[[], Workloads] = frozenset
     nodes: Callable[[], ClusterNodes] = ClusterNodes
+    egress: Callable[[], EgressState] = EgressState
 
     def evaluator(
         self, policies: Collection[Policy], *, audit: bool = False, pods: Workloads = frozenset()
@@ -166,12 +169,18 @@ def _read_from_files(arguments: argparse.Namespace) -> RecordedInput:
     recorded = read_flows(read_file(arguments.flows), arguments.flows)
     flows = [flow for flow in recorded if flow.last_ns >= arguments.since]
     files = getattr(arguments, "policies", [])
-    parsed = read_manifests(files, PolicyManifests(allow_unenforced=True))
+    parsed, egress = split_policies(read_manifests(files, DiffManifests(allow_unenforced=True)))
     policies = {key: each.policy for key, each in parsed.items()}
     enforcement = enforcement_among(parsed.values())
     options = enforcement.unaudited(Options(cluster=cluster_named(arguments)))
     return RecordedInput(
-        flows, policies if files else None, options, cache(_no_services), enforcement.audit, nodes=cache(_no_nodes)
+        flows,
+        policies if files else None,
+        options,
+        cache(_no_services),
+        enforcement.audit,
+        nodes=cache(_no_nodes),
+        egress=partial(EgressState, egress),
     )
 
 
@@ -197,6 +206,7 @@ def _read_from_cluster(arguments: argparse.Namespace) -> RecordedInput:
         unencrypted_nodes=cache(lambda: asyncio.run(connected(partial(fetch_unencrypted_nodes, flows=recorded.flows)))),
         audited_pods=cache(lambda: asyncio.run(connected(partial(_fetch_audited, flows=recorded.flows)))),
         nodes=cache(lambda: asyncio.run(connected(fetch_nodes))),
+        egress=lambda: asyncio.run(connected(partial(fetch_egress, flows=recorded.flows))),
     )
 
 

@@ -35,6 +35,8 @@ from cilia.commands.service.gateway_objects import read_own_files
 from cilia.commands.session import with_session
 from cilia.contracts import loadbalancer
 from cilia.contracts.calls import Call, Q
+from cilia.contracts.egress import EgressPolicySpec
+from cilia.contracts.kinds import kind_of
 from cilia.contracts.loadbalancer import ApplyServices, DeleteServices, MapForecast, MarkBackend, ServicesChanged
 from cilia.contracts.messages import Problem
 from cilia.contracts.realisation import SERVICE_KEYS, Realised
@@ -188,6 +190,10 @@ async def send_change(session: Session, call: Call[Q, ServicesChanged], request:
 async def follow_services(arguments: argparse.Namespace, session: Session, changed: ServicesChanged) -> ServicesReport:
     """Print a change of Services as text, wait for it with ``--wait``, and return its report."""
     dry, realised = is_dry_run(arguments), None
+    if dry and any(kind_of(each.key) == EgressPolicySpec.kind for each in changed.changes):
+        from cilia.commands.policy.egress_changes import find_source_changes  # it is slow to import
+
+        changed = replace(changed, warnings=(*changed.warnings, *await find_source_changes(session, changed.changes)))
     if not arguments.output.is_data:
         print_changes(arguments, changed, forecast_lines(arguments, changed))
     for text in changed.warnings:

@@ -13,12 +13,14 @@ from pathlib import Path
 from typing import Any, Final
 
 from cilia.client.data import as_data
+from cilia.client.egress import read_egress_policies
 from cilia.client.session import Session
 from cilia.commands.sysdump.collection import Collection
 from cilia.commands.sysdump.gateways import collect_gateways
 from cilia.contracts import services
 from cilia.contracts.agent import AGENT_ENDPOINT_LIST, AGENT_MAP_GET, AGENT_MAP_LIST, AGENT_STATUS, MapQuery
 from cilia.contracts.calls import Call, Q, R
+from cilia.contracts.egress import AGENT_EGRESS, AskEgress, EgressPolicy
 from cilia.contracts.encryption import IPAM_ENCRYPTION_STATUS, EncryptionStatus
 from cilia.contracts.fqdn import AGENT_FQDN_LIST, ListFqdns
 from cilia.contracts.history import POLICY_HISTORY, HistoryQuery
@@ -62,6 +64,7 @@ async def collect_cluster(session: Session, collection: Collection) -> None:
     history = session.call(POLICY_HISTORY, HistoryQuery(limit=MAX_REVISIONS, brief=True))
     parts.append(collection.add("policy-history.json", history))
     parts.append(collection.add("encryption.json", _read_encryption(session)))
+    parts.append(collection.add("tables/egress.json", _read_egress(session)))
     parts.append(_collect_mesh(session, collection))
     parts.append(collect_gateways(session, collection))
     parts += [_collect_optional(session, collection, service) for service in OPTIONAL]
@@ -90,6 +93,13 @@ async def _read_encryption(session: Session) -> EncryptionStatus | None:
     try:
         return await session.call(IPAM_ENCRYPTION_STATUS, Empty())
     except NoResponders:  # an older ipam lacks the call
+        return None
+
+
+async def _read_egress(session: Session) -> dict[str, EgressPolicy] | None:
+    try:
+        return await read_egress_policies(session)
+    except NoResponders:  # the component is too old, or its other tables are reported as missing
         return None
 
 
@@ -132,6 +142,8 @@ async def collect_node(session: Session, collection: Collection, node: NodeName)
     collection.put(f"{folder}/status.json", status)
     if report := await collection.read(f"{folder}/process.json", ask(PROCESS_REPORT, Empty())):
         _put_report(collection, folder, report)
+        if report.settings.get("egress_gateway") == "true":
+            await collection.add(f"{folder}/egress.json", ask(AGENT_EGRESS, AskEgress()))
     await collection.add(f"{folder}/endpoints.json", ask(AGENT_ENDPOINT_LIST, Empty()))
     maps = await collection.read(f"{folder}/maps.json", ask(AGENT_MAP_LIST, Empty()))
     if maps is None:

@@ -10,6 +10,7 @@ from cilia.contracts.messages import Message
 from cilia.contracts.protocols import IpProtocol, protocol_name
 from cilia.policy.engine.rules import Policy
 from cilia.policy.explain.side_verdict import Evaluation
+from cilia.policy.observed.egress import SourceChange
 from cilia.policy.observed.evaluator import FlowEvaluator, is_audited
 from cilia.policy.observed.families import choose_family
 from cilia.policy.observed.flows import ObservedFlow, name_of
@@ -76,6 +77,8 @@ class PolicyDiff(Message, frozen=True):
     """The cluster stays in audit mode, so denied flows are only reported."""
     newly_audited: tuple[FlowChange, ...] = ()
     """Flows of ``still_allowed`` that pass after the change only because of audit mode."""
+    source_changes: tuple[SourceChange, ...] = ()
+    """Flows that egress gateway policies would give another source address, or drop."""
 
 
 def compare(

@@ -1,0 +1,138 @@
+"""Adds to ``cilia policy explain`` the egress gateway that a flow leaves through, or its drop."""
+
+from collections.abc import Iterator, Sequence
+from dataclasses import dataclass, field
+from ipaddress import ip_network
+
+from msgspec.structs import replace
+
+from cilia.client.egress import read_egress_policies
+from cilia.client.formatting import join_few
+from cilia.client.service_names import as_address
+from cilia.client.session import Session
+from cilia.contracts.agent import LocalEndpoint
+from cilia.contracts.egress import AGENT_EGRESS, EGRESS_NODES, AskEgress, EgressPolicy, EgressStatus, ServedGroup
+from cilia.contracts.explanations import EgressPath, Explained, Side, VerdictReason
+from cilia.contracts.ids import NodeName
+from cilia.contracts.tables import PREFIXES
+from cilia.egress.matching import Selection, match, select
+from cilia.errors import NoResponders, Refused, Unavailable
+
+NO_GATEWAY, NO_ADDRESS = "no-egress-gateway", "no-egress-ip"
+
+
+@dataclass(slots=True)
+class EgressPaths:
+    """Finds the gateways of flows. It reads each table and asks each agent once."""
+
+    session: Session
+    _policies: dict[str, EgressPolicy] | None = None
+    _api_servers: set[str] = field(default_factory=set)
+    _node_labels: dict[NodeName, dict[str, str] | None] = field(default_factory=dict)
+    _reports: dict[NodeName, EgressStatus] = field(default_factory=dict)
+
+    async def add_to(self, explained: Explained, pods: Sequence[LocalEndpoint]) -> Explained:
+        """Return an explanation with its pods' paths. It is denied if any of them is dropped."""
+        if not _leaves_cluster(explained):
+            return explained
+        try:
+            paths, notes = await self._find(as_address(explained.destination), pods)
+        except (Refused, Unavailable) as error:
+            self.session.reporter.warn(f"failed to look up the flow's egress gateway: {error}")
+            self._policies = {}
+            return explained
+        side = explained.egress
+        if cause := next((each.drop for each in paths if each.drop), ""):
+            side = Side(side.direction, side.subject, False, VerdictReason.PROHIBITED, blocked_by=cause)
+        side = replace(side, notes=(*explained.egress.notes, *_describe(paths), *dict.fromkeys(notes)))
+        return replace(explained, allowed=not cause, egress=side, egress_paths=tuple(paths))
+
+    async def _find(self, address: str, pods: Sequence[LocalEndpoint]) -> tuple[list[EgressPath], list[str]]:
+        policies = await self._read_policies()
+        if not policies or (address and str(ip_network(address)) in self._api_servers):
+            return [], []
+        if not pods:
+            return [], ["egress gateway policies are evaluated only for pods that an agent reports"]
+        paths = []
+        notes = [
+            f"egress gateway policy {each.name} is not evaluated: {each.unknown}" for each in policies if each.unknown
+        ]
+        for pod in pods:
+            name, known = f"{pod.namespace}/{pod.name}", (each for each in policies if not each.unknown)
+            selections = select(known, pod.labels, await self._labels_of(pod.node), name)
+            if selections and not address:
+                names = join_few(each.policy.name for each in selections)
+                notes.append(f"egress gateway policy {names} may apply; give an address as the destination")
+            elif selections and (selection := match(selections, address)):
+                paths.append(await self._trace(name, pod.node, selection, address))
+            notes += (f"on {pod.node}, {each}" for each in (await self._report_of(pod.node)).obstacles)
+        return paths, notes
+
+    async def _trace(self, pod: str, node: NodeName, selection: Selection, destination: str) -> EgressPath:
+        path, group = EgressPath(pod, selection.policy.name), selection.group
+        if group is None:
+            return replace(path, drop=NO_GATEWAY, problem=f"the labels of {node} are not known yet")
+        used = (await self._report_of(node)).used.get(group.id)
+        if used is None:
+            return replace(path, problem=f"the agent of {node} reports no gateway for it")
+        if not group.nodes:
+            return replace(path, drop=NO_GATEWAY, problem=f"no node matches {group.node_selector!r}")
+        if not used.gateway:
+            names = join_few(each.name for each in group.nodes)
+            return replace(path, drop=NO_GATEWAY, problem=f"{node} gets no response from {names}")
+        served = (await self._report_of(NodeName(used.gateway))).served.get(group.id, ServedGroup())
+        addresses, is_ipv6 = served.addresses or group.addresses, ":" in destination
+        address = next((each for each in addresses if (":" in each) == is_ipv6), "")
+        standbys = tuple(each for each in used.responding if each != used.gateway)
+        path = replace(path, gateway=used.gateway, address=address, standbys=standbys)
+        if addresses and not address:
+            return replace(path, drop=NO_ADDRESS, problem=f"{used.gateway} has no IPv{6 if is_ipv6 else 4} address")
+        return path
+
+    async def _read_policies(self) -> list[EgressPolicy]:
+        if self._policies is None:
+            try:
+                self._policies = await read_egress_policies(self.session) or {}
+            except NoResponders:  # the component is too old, or the lookup of Services has reported it
+                self._policies = {}
+            if self._policies:
+                self._api_servers = {
+                    key for key, row in (await self.session.read(PREFIXES)).items() if row.is_api_server
+                }
+        return [*self._policies.values()]
+
+    async def _labels_of(self, node: NodeName) -> dict[str, str] | None:
+        if node not in self._node_labels:
+            row = (await self.session.read(EGRESS_NODES, shards=(node,))).get(node)
+            self._node_labels[node] = row.labels if row else None
+        return self._node_labels[node]
+
+    async def _report_of(self, node: NodeName) -> EgressStatus:
+        if node not in self._reports:
+            asking = self.session.call_node(node, AGENT_EGRESS, AskEgress())
+            self._reports[node] = (
+                await self.session.try_lookup(f"the egress gateways of {node}", asking) or EgressStatus()
+            )
+        return self._reports[node]
+
+
+def _leaves_cluster(explained: Explained) -> bool:
+    """Return True for an allowed flow from a pod of this cluster to an external destination."""
+    egress, destination = explained.egress, explained.destination
+    is_from_pod = not egress.node and egress.because not in (VerdictReason.NOT_ENFORCED, VerdictReason.REMOTE)
+    is_external = as_address(destination) or destination in (*explained.names, "world", "world-ipv4", "world-ipv6")
+    return explained.allowed and is_from_pod and bool(is_external)
+
+
+def _describe(paths: Sequence[EgressPath]) -> Iterator[str]:
+    pods: dict[EgressPath, list[str]] = {}
+    for path in paths:
+        pods.setdefault(replace(path, pod=""), []).append(path.pod)
+    for path, names in pods.items():
+        start = f"egress gateway policy {path.policy}"
+        if path.problem:
+            yield f"{start} selects {join_few(names)}, but {path.problem}; see 'cilia egress list'"
+        else:
+            standby = f"standby: {join_few(path.standbys)}" if path.standbys else "no standby"
+            address = path.address or "an unknown address"
+            yield f"{start} sends {join_few(names)} through {path.gateway} as {address} ({standby})"
