@@ -31,6 +31,7 @@ x-service: &service
     CILIA_ETCD_TIMEOUT_SECONDS: 15  # there is no other member to fail over to
     CILIA_ELECTION_SECONDS: 5  # on one machine, a leader is more often slow than dead
     CILIA_HOST_FIREWALL: ${CILIA_HOST_FIREWALL:-false}  # docs/guides/host-firewall.md
+    CILIA_EGRESS_GATEWAY: ${CILIA_EGRESS_GATEWAY:-false}  # docs/guides/egress-gateway.md
     CILIA_NAMES_ENABLED: "true"
     CILIA_DNS_START_PROCESS: "false"
     CILIA_PROXY_START_PROCESS: "false"

@@ -9,7 +9,7 @@ from cilia.contracts.protocols import TRANSPORTS
 from cilia.policy.engine.rules import Operator
 from cilia.policy.language.documents import Field, Mapping
 from cilia.policy.language.ports import LAST_PORT
-from cilia.policy.language.selectors import kubernetes_key, read_label_value, read_selector
+from cilia.policy.language.selectors import KeyReader, kubernetes_key, read_label_value, read_selector
 
 T = TypeVar("T")
 MAX_WEIGHT: Final = 0xFFFF
@@ -55,9 +55,9 @@ def read_labels(at: Field) -> dict[str, str]:
     return {kubernetes_key(item, key)[1]: read_label_value(item) for key, item in fields.items()}
 
 
-def read_selector_text(at: Field) -> str:
+def read_selector_text(at: Field, read_key: KeyReader = kubernetes_key) -> str:
     """Read a label selector; return it in the syntax of ``kubectl -l``."""
-    terms = read_selector(at, kubernetes_key).requirements
+    terms = read_selector(at, read_key).requirements
     return ",".join(_TERM_FORMATS[each.operator].format(each.key, ",".join(each.values)) for each in terms)
 
 

@@ -55,6 +55,7 @@ class RegisterNode(NodeMessage, frozen=True):
     deleted, because the other nodes would accept its pods before they know their labels.
     """
     has_host_firewall: bool = False
+    has_egress_gateway: bool = False
 
     @property
     def signer(self) -> NodeName:

@@ -149,6 +149,7 @@ _DECLARED = [
         status=_READY,
         migration_note="pods with hostNetwork are not used as its backends",
     ),
+    Kind("CiliumEgressGatewayPolicy", _LB, "balancing.egress:FORMAT", ("cegp",), _V2, status=_READY, edition=3),
     _for_gateways("GatewayClass", "classes:GATEWAY_CLASS", _gateway_api("v1beta1"), "gc"),
     _for_gateways("CiliumGatewayClassConfig", "classes:CONFIG", ("cilium.io/v2alpha1",), "cgcc"),
     _for_gateways("Gateway", "gateways:GATEWAY", _gateway_api("v1beta1"), "gtw"),

@@ -13,6 +13,8 @@ from cilia.contracts.messages import Empty, Message, NodeMessage
 KUBERNETES: Final = "kubernetes"
 APPLIED: Final = "applied"
 """The source of the policies that users applied directly: a backup, or the users' own files."""
+APPLIED_EGRESS: Final = "applied-egress"
+"""The same for egress gateway policies, which another component stores."""
 DIRECTORY: Final = "directory/"
 CLUSTER: Final = "cluster/"
 NODE: Final = "node/"

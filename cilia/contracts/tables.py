@@ -72,6 +72,8 @@ class Node(Row, frozen=True):
     """The Kubernetes Node is unschedulable. It still accepts pods, such as those of DaemonSets."""
     has_host_firewall: bool = False
     """The agent has the setting ``host_firewall``."""
+    has_egress_gateway: bool = False
+    """The agent has the setting ``egress_gateway``."""
 
     @property
     def gateways(self) -> tuple[str, ...]:

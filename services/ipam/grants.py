@@ -250,6 +250,7 @@ class BlockAllocator:
             routing=request.routing,
             is_absent=is_absent,
             has_host_firewall=request.has_host_firewall,
+            has_egress_gateway=request.has_egress_gateway,
         )
         revision = await self._write(row, modified=None, granted=cidrs, lost=lost)
         return None if revision is None else Registration(row, Incarnation(revision), revision)
@@ -274,6 +275,7 @@ class BlockAllocator:
             routing=request.routing,
             has_envoy=request.has_envoy,
             has_host_firewall=request.has_host_firewall,
+            has_egress_gateway=request.has_egress_gateway,
             # Keys were accepted for one address. The new address may belong to another node.
             wireguard=found.row.wireguard if request.ipv4 == found.row.ipv4 else (),
         )

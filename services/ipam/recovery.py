@@ -16,7 +16,17 @@ from cilia.contracts.ids import NodeName
 from cilia.contracts.ipam import IPAM_REGISTER, Registered, RegisterNode
 from cilia.contracts.messages import Empty, Problem, ProblemCode
 from cilia.contracts.names import is_label
-from cilia.contracts.recovery import APPLIED, CLUSTER, DIRECTORY, KUBERNETES, NODE, ListSources, SkipSources, Sources
+from cilia.contracts.recovery import (
+    APPLIED,
+    APPLIED_EGRESS,
+    CLUSTER,
+    DIRECTORY,
+    KUBERNETES,
+    NODE,
+    ListSources,
+    SkipSources,
+    Sources,
+)
 from cilia.contracts.saved_state import UNSAVED
 from cilia.errors import Refused, Unavailable
 from cilia.kvstore import OutOfSpace
@@ -43,6 +53,7 @@ ANY_NODE: Final = "nodes"
 _REASONS: Final = {
     KUBERNETES: "the kubernetes component has not imported all objects from the API server",
     APPLIED: "etcd has lost the policies from 'cilia apply'; restore a backup, or apply them all in one command",
+    APPLIED_EGRESS: "etcd has lost the egress gateway policies; restore a backup, or apply them all in one command",
     DIRECTORY: "'cilia policy watch' has not synced all its files",
     CLUSTER: "the mesh component has not read it; 'cilia mesh connect' restores a lost connection",
     UNSAVED: "the saved state is damaged or lacks the latest changes made with cilia, which nodes may enforce; "
@@ -177,7 +188,8 @@ class Coordinator:
         return self._unread_sources(marks) | (self._nodes if marks.is_before(Step.REGISTERED) else {})
 
     def _unread_sources(self, marks: Marks) -> dict[str, str]:
-        stored = (APPLIED, DIRECTORY) if self._barrier.has_saved_state else (APPLIED,) if marks.was_used else ()
+        applied = APPLIED, APPLIED_EGRESS
+        stored = (*applied, DIRECTORY) if self._barrier.has_saved_state else applied if marks.was_used else ()
         kinds = {name: "".join(name.partition("/")[:2]) for name in marks.sources if marks.is_before(Step.READ, name)}
         return {name: _REASONS.get(kind, "it has not been read") for name, kind in kinds.items() if kind not in stored}
 

@@ -1,8 +1,8 @@
 """The loadbalancer component: stores Services, allocates their addresses, and computes backends.
 
 It publishes these tables on NATS: ``services``, ``backends``, ``announcements`` (each node's L2 and
-BGP configuration), ``conditions`` (the status of objects), and those of gateways. All state is in
-etcd, so any number of replicas can run, and each can be killed at any time.
+BGP configuration), ``conditions`` (the status of objects), and those of gateways and egress
+gateways. All state is in etcd, so any number of replicas can run, and each can be killed.
 """
 
 from collections.abc import Iterator
@@ -17,6 +17,7 @@ from cilia.diagnostics.metrics import Metrics
 from cilia.process.epochs import per_epoch
 from cilia.process.lifecycle import run_service
 from cilia.replica.history import History
+from cilia.replica.leadership import Candidate
 from cilia.replica.resources import open_resources
 from cilia.replica.service import Replica
 from cilia.replica.watches.server import WatchServer
@@ -25,6 +26,9 @@ from services.loadbalancer.advertising.publication import NOT_PERMITTED
 from services.loadbalancer.changes.store import Store
 from services.loadbalancer.changes.warnings import MAX_WARNINGS
 from services.loadbalancer.config import Config
+from services.loadbalancer.egress.conditions import REDUNDANT
+from services.loadbalancer.egress.publication import EGRESS_NOT_PERMITTED
+from services.loadbalancer.egress_checks import EgressChecks
 from services.loadbalancer.gateway_services import GatewayServices
 from services.loadbalancer.gateway_settings import resolver_settings
 from services.loadbalancer.gateways.publication import GATEWAYS_NOT_PERMITTED
@@ -45,7 +49,9 @@ async def run(config: Config) -> None:
     keys = LoadBalancerKeys(config.cluster)
     async with open_resources("loadbalancer", config) as resources:
         settings = resolver_settings(config.gateway, config.ingress)
-        informer = Informer(resources.bus, resources.etcd, keys, resources.mirror, settings)
+        informer = Informer(
+            resources.bus, resources.etcd, keys, resources.mirror, settings, has_egress=config.egress_gateway
+        )
         store, waiter = Store(informer), Waiter(resources.bus, informer)
         history = History(resources.etcd, keys.service_revisions)
         owner = Replica(
@@ -63,12 +69,14 @@ async def run(config: Config) -> None:
                     resources.election, lambda: bool(informer.cache.advertising.specs)
                 ),
                 "gateways": lambda: informer.gateways.run(resources.election, lambda: informer.cache.gateways.is_used),
+                "egress": lambda: _publish_egress(informer, resources.election),
                 "waiter": waiter.run,
                 "history": lambda: history.prune_while_leader(lambda: resources.election.leading),
             },
             leader_loops={
                 "upkeep": Maintenance(config, informer, store).run,
                 "pool checks": PoolChecks(informer).run,
+                "egress checks": EgressChecks(informer).run,
                 "gateway services": GatewayServices(config, informer, store).run,
                 "gateway checks": GatewayChecks(informer).run,
                 "watches": WatchServer(resources, *make_views(informer)).run,
@@ -80,17 +88,27 @@ async def run(config: Config) -> None:
         await owner.run()
 
 
+async def _publish_egress(informer: Informer, election: Candidate) -> None:
+    """Publish also if only an agent has the feature on, because its new pods wait for the table."""
+    await informer.progressed.wait_until(lambda: informer.cache.egress.is_used)
+    await informer.egress.run(election, lambda: True)
+
+
 def _warnings(informer: Informer) -> Iterator[str]:
+    if informer.egress.is_refused:
+        yield EGRESS_NOT_PERMITTED
     if informer.cache.advertising.specs and informer.publication.is_refused:
         yield NOT_PERMITTED
-    for key, conditions in informer.cache.conditions.items():
-        yield from (f"{display_key(key)}: {each.message}" for each in conditions if each.is_problem)
+    problems = [(key, each) for key, row in informer.cache.conditions.items() for each in row if each.is_problem]
+    yield from (f"{display_key(key)}: {each.message}" for key, each in problems if each.type != REDUNDANT)
     if (others := informer.cache.advertising.reported.get(NO_POOL)) and others.is_problem:
         yield others.message
     if informer.cache.gateways.is_used and informer.gateways.is_refused:
         yield GATEWAYS_NOT_PERMITTED
     if not informer.barrier.is_recovering:
         yield from warn_about_state(informer.cache.gateways)
+    # Last, because many policies without a standby must not hide an outage.
+    yield from (f"{display_key(key)}: {each.message}" for key, each in problems if each.type == REDUNDANT)
 
 
 def _register_metrics(cache: Cache) -> Metrics:

@@ -24,6 +24,7 @@ from cilia.table.churn import ChurnPublisher
 from cilia.table.publisher import TablePublisher
 from cilia.table.reload import Reload
 from services.loadbalancer.advertising.publication import AnnouncementPublisher
+from services.loadbalancer.egress.publication import EgressPublisher
 from services.loadbalancer.gateways.publication import GatewayPublisher
 from services.loadbalancer.state.records import LoadBalancerKeys
 from services.loadbalancer.tables.cache import Cache
@@ -44,11 +45,18 @@ class Informer(BaseInformer):
     subject = Role.LOADBALANCER
 
     def __init__(
-        self, bus: Bus, etcd: Etcd, keys: LoadBalancerKeys, mirror: Mirror, settings: GatewaySettings | None = None
+        self,
+        bus: Bus,
+        etcd: Etcd,
+        keys: LoadBalancerKeys,
+        mirror: Mirror,
+        settings: GatewaySettings | None = None,
+        *,
+        has_egress: bool = False,
     ) -> None:
         super().__init__()
         self.bus, self.etcd, self.keys, self._mirror = bus, etcd, keys, mirror
-        self.cache = Cache(keys, settings)
+        self.cache = Cache(keys, settings, has_egress=has_egress)
         self.publishers: tuple[TablePublisher[Any, Any], ...] = (
             TablePublisher(bus, SERVICES),
             ChurnPublisher(bus, BACKENDS),
@@ -57,6 +65,8 @@ class Informer(BaseInformer):
         self.barrier = mirror.barrier
         self.publication.guard(self.barrier)
         self.gateways, self.records_due = GatewayPublisher(bus, self.barrier), Wakeup()
+        self.egress = EgressPublisher(bus)
+        self.egress.guard(self.barrier)
         self.turn = asyncio.Lock()
 
     async def catch_up(self) -> Revision:
@@ -111,6 +121,9 @@ class Informer(BaseInformer):
         difference = await run_sliced(self.cache.apply_events(step.events))
         advertised = await run_sliced(self.cache.advertising.recompute(difference.services))
         advertised.conditions.update(self.cache.tables.conditions.take_changes())
+        egress = await run_sliced(self.cache.egress.recompute())
+        advertised.conditions.update(egress.conditions)
+        self.egress.commit(egress, step, self._mirror.epoch)
         self.publication.commit(advertised, step, self._mirror.epoch)
         await self._update_gateways(step, difference)
         tables: tuple[dict[Any, Any], ...] = difference

@@ -46,6 +46,7 @@ from services.loadbalancer.changes.plan import OVERHEAD, plan_objects
 from services.loadbalancer.changes.store import Store
 from services.loadbalancer.changes.warnings import MAX_WARNINGS
 from services.loadbalancer.config import Config
+from services.loadbalancer.egress.admission import require_enabled
 from services.loadbalancer.informer import Informer
 from services.loadbalancer.state.readers import to_row
 from services.loadbalancer.tables.cache import Cache
@@ -84,6 +85,7 @@ class Requests:
         read = partial(_parse_request, request, cause.applied_ns, warnings.append)
         objects = read() if len(request.text) <= SHORT_TEXT else await asyncio.to_thread(read)
         informer = self.informer
+        require_enabled(informer.cache.egress, objects)
         await require_known_kinds(informer.bus, informer.barrier, informer.cache.catalog.kinds, objects)
         if informer.publication.is_refused and any(key.startswith(ANNOUNCEMENT_KINDS) for key in objects):
             warnings.insert(0, NOT_PERMITTED)

@@ -28,6 +28,8 @@ from cilia.rpc.fanout import Fanout
 from cilia.rpc.node_poll import MAX_REASONS, NO_RESPONSE, NodePoll, summarize_reasons
 from cilia.table.heads import Heads
 from services.loadbalancer.advertising.publication import NOT_PERMITTED
+from services.loadbalancer.egress.derivation import KEY_PREFIX
+from services.loadbalancer.egress_checks import EgressWait
 from services.loadbalancer.informer import Informer
 from services.loadbalancer.serving.waits import GatewayWait
 from services.loadbalancer.tables.change_scope import describe_unready, find_scope
@@ -44,6 +46,7 @@ class _ObjectWait:
     """The progress of a wait for named objects."""
 
     gateways: GatewayWait
+    egress: EgressWait
     unready: tuple[str, ...] = ()
     poll: NodePoll = field(default_factory=NodePoll)
     done: dict[str, ServicesInForce] = field(default_factory=dict)
@@ -78,14 +81,15 @@ class Waiter:
         revision, requested_ns = request.revision, time.time_ns()
         seconds = min(max(request.timeout_seconds, 0.0), MAX_SECONDS)
         if request.keys:
-            state = _ObjectWait(GatewayWait(self._informer, revision, request.keys))
-            is_complete = await finishes_within(
-                seconds, self._wait_for_objects(revision, state.gateways.other_keys, state)
+            state = _ObjectWait(
+                GatewayWait(self._informer, revision, request.keys), EgressWait(self._informer, request.keys)
             )
-            timed = self._with_times(revision or self._informer.revision, requested_ns, state.done)
-            reasons = state.unready + summarize_reasons(state.poll.late)
+            keys = tuple(key for key in state.gateways.other_keys if not key.startswith(KEY_PREFIX))
+            is_complete = await finishes_within(seconds, self._wait_for_objects(revision, keys, state))
+            timed = self._with_times(revision or self._informer.revision, requested_ns, state.done | state.egress.done)
+            reasons = state.unready + summarize_reasons(state.poll.late) + state.egress.reasons
             reasons += tuple(sorted(filter(None, state.gateways.reasons.values()))[:MAX_REASONS])
-            late = set(state.poll.late).union(*state.gateways.late.values())
+            late = set(state.poll.late).union(state.egress.poll.late, *state.gateways.late.values())
             return replace(timed, complete=is_complete, stragglers=tuple(sorted(late)), reasons=reasons)
         with ExitStack() as stack:
             try:
@@ -140,6 +144,7 @@ class Waiter:
         fanout = Fanout(self._bus, AGENT_SERVICES_AWAIT, AwaitServices(services, backends, REQUEST_SECONDS / 2, scope))
         await state.poll.run(fanout, nodes, state.find_obstacle)
         await self._wait_for_gateways(state)
+        await state.egress.run()
 
     async def _wait_for_gateways(self, state: _ObjectWait) -> None:
         await state.gateways.wait_for_replicas()

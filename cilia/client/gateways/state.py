@@ -42,8 +42,8 @@ AGENT_SECONDS: Final = 3.0
 class GatewaysUnsupported(Failure):
     """The cluster runs a release without gateways."""
 
-    def __init__(self) -> None:
-        super().__init__("the loadbalancer component is too old to serve gateways; upgrade the cluster")
+    def __init__(self, feature: str = "gateways") -> None:
+        super().__init__(f"the loadbalancer component is too old to serve {feature}; upgrade the cluster")
 
 
 class GatewaySummary(Struct, frozen=True):

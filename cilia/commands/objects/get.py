@@ -18,7 +18,7 @@ from cilia.commands.objects.stores import STORES, Store
 from cilia.commands.policy.changes import as_yaml
 from cilia.commands.policy.files import add_file_options
 from cilia.commands.session import with_session
-from cilia.contracts.kinds import kind_of, kinds_of
+from cilia.contracts.kinds import edition_of, kind_of, kinds_of
 from cilia.contracts.names import display_key, suggest
 from cilia.errors import BadInput, Refused
 
@@ -93,16 +93,16 @@ async def _show_objects(kinds: Set[str], keys: Sequence[str], arguments: argpars
 
 
 async def _read_known_kinds(session: Session, store: Store[Any, Any], kinds: Set[str]) -> Mapping[str, Row]:
-    """Read objects. An older component refuses the kinds of gateways, of which it has none."""
+    """Read objects. An older component refuses the newer kinds, of which it has none."""
     try:
         return await store.read(session, kinds)
     except Refused as error:
-        older = kinds - {name for name, kind in kinds_of("loadbalancer").items() if kind.feature}
-        if older == kinds or not refuses_kind(error):
+        newest = max(map(edition_of, kinds))
+        if not newest or not refuses_kind(error):
             raise
-        if not older:
-            raise GatewaysUnsupported from error
-        return await store.read(session, older)
+        if older := {name for name in kinds if edition_of(name) < newest}:
+            return await _read_known_kinds(session, store, older)
+        raise GatewaysUnsupported("egress gateways" if "CiliumEgressGatewayPolicy" in kinds else "gateways") from error
 
 
 def _format_row(stored: StoredObject) -> tuple[str, ...]:

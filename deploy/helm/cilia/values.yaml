@@ -54,6 +54,11 @@ apiServers: []
 # `ipBlock` always matches them.
 policyCIDRMatchMode: []
 
+# Fixed source addresses for pods that leave the cluster (docs/guides/egress-gateway.md).
+egressGateway:
+  # Enforce CiliumEgressGatewayPolicies.
+  enabled: false
+
 # Policies for the nodes themselves (docs/guides/host-firewall.md).
 hostFirewall:
   # Enforce the CiliumClusterwideNetworkPolicies that have a `nodeSelector`.

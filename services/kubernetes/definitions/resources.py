@@ -9,7 +9,7 @@ from cilia.gateway.parsing.classes import CONFIG_SCHEMA
 from cilia.policy.language.formats import load_format
 from cilia.policy.language.schemas.blocks import TEXT, Schema, choice, column, items, open_mapping, with_cel_rules
 
-EDITION: Final = 4
+EDITION: Final = 5
 """The version of these CRDs. Raise it with each change, so that installed CRDs are replaced."""
 EDITION_LABEL: Final = "cilia.io/schema-edition"
 

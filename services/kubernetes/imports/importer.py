@@ -14,6 +14,7 @@ from typing import Final, NamedTuple
 
 from cilia.concurrency.backoff import Backoff
 from cilia.concurrency.time_slice import TimeSlice
+from cilia.contracts.egress import EgressPolicySpec
 from cilia.contracts.kinds import edition_of, kind_of
 from cilia.contracts.messages import Problem, ProblemCode
 from cilia.contracts.recovery import KUBERNETES
@@ -23,6 +24,7 @@ from cilia.errors import NoResponders, Refused, Unavailable
 from cilia.policy.language.left_out import LEFT_OUT, read_annotation
 from cilia.policy.reduction.second_names import rename, second_key
 from services.kubernetes.imports.batch_queue import BatchQueue
+from services.kubernetes.imports.egress import without_gateways
 from services.kubernetes.imports.gateways import GATEWAY_KINDS, KEPT_IF_INVALID
 from services.kubernetes.imports.inventory import Inventory
 from services.kubernetes.imports.objects import Rank
@@ -290,6 +292,13 @@ class Importer:
         if document != step.document and document != (stored and reduce_service(stored)):
             await self._request([ObjectChange(step.rank, step.key, document, document)])
 
+    async def _block_egress(self, step: ObjectChange) -> bool:
+        """Store a stand-in, unless an accepted version is stored. Return False if that fails."""
+        document, stored = without_gateways(step.document), await self._inventory.read_document(step.key)
+        if stored and (stored == document or stored != without_gateways(stored)):
+            return True
+        return not await self._request([ObjectChange(step.rank, step.key, document, document)])
+
     async def _record_rejection(self, step: ObjectChange, problem: Problem, *, is_final: bool) -> None:
         """Record a rejection. A policy is reduced first, because a rejection counts as imported."""
         key, document, may_improve = step.key, "", False
@@ -299,6 +308,8 @@ class Importer:
             if second and not self._sources.get(second) and await self._inventory.is_key_taken(key):
                 key, source = second, rename(source, second)
             document, may_improve = await store_reduced(self._client, self._inventory, key, source)
+        if step.text and kind_of(key) == EgressPolicySpec.kind:
+            may_improve = not await self._block_egress(step)
         is_of_gateway = kind_of(key) in GATEWAY_KINDS
         if is_of_gateway and is_final and kind_of(key) not in KEPT_IF_INVALID and key in self._inventory.stored:
             may_improve = bool(await self._request([ObjectChange(Rank.REMOVAL, key)]))

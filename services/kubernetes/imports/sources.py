@@ -33,6 +33,11 @@ def _key_of(kind: str, name: str) -> str:
     return f"{kind}/{name}" if "/" in name else f"{kind}//{name}"
 
 
+def _may_lack_crd(name: str) -> bool:
+    """An older leader installs no CRD of a new kind, and a rollout waits for the new replica."""
+    return KINDS[name].is_optional or (KINDS[name].is_imported and KINDS[name].edition > 0)
+
+
 def _is_unreadable(reflector: object) -> TypeGuard[OptionalReflector[ImportedObject]]:
     """Return True if a kind's objects may exist in a version that Cilia does not know."""
     return isinstance(reflector, OptionalReflector) and reflector.is_defined and bool(reflector.absence)
@@ -53,7 +58,7 @@ class Sources:
         }
         self.reflectors = {
             each.kind: watches.add(OptionalReflector(watches.client, [each], read))
-            if KINDS[each.kind].is_optional
+            if _may_lack_crd(each.kind)
             else watches.watch(each, read)
             for each, read in readers.items()
         }
@@ -68,7 +73,7 @@ class Sources:
         return [
             f"changes of {kind} objects are not imported, because {each.absence}"
             for kind, each in self.reflectors.items()
-            if KINDS[kind].is_optional and _is_unreadable(each)
+            if _may_lack_crd(kind) and _is_unreadable(each)
         ]
 
     def get(self, key: str) -> ImportedObject | None:
@@ -99,7 +104,7 @@ class Sources:
             Unavailable: The API server gave no response about the object.
         """
         found, reflector = self.get(key), self.reflectors.get(kind_of(key))
-        if KINDS[kind_of(key)].is_optional and _is_unreadable(reflector):
+        if _may_lack_crd(kind_of(key)) and _is_unreadable(reflector):
             return False
         return not found.document if found else not reflector or await reflector.is_gone(_name_of(key))
 

@@ -12,6 +12,7 @@ from functools import partial
 from typing import Final
 
 from cilia.contracts.announcements import Condition
+from cilia.contracts.egress import EgressPolicySpec
 from cilia.contracts.kinds import KINDS, kind_of
 from cilia.contracts.service_objects import ServiceSpec
 from services.kubernetes.api.errors import Conflict
@@ -91,7 +92,10 @@ class StatusWriter:
             return patch_service(found, self._addresses(key), now)
         if kind not in POLLED_KINDS:
             valid = conditions.refused_condition(refusal.problem) if refusal else ACCEPTED
-            return patch_conditions(found, {VALID: valid, **conditions.of_derived(self._derived.get(key) or ())}, now)
+            derived = self._derived.get(key) or ()
+            if refusal and kind == EgressPolicySpec.kind:  # the stored conditions describe another version
+                derived = (*derived, Condition("Ready", False, "Refused", "this version is not enforced"))
+            return patch_conditions(found, {VALID: valid, **conditions.of_derived(derived)}, now)
         if refusal:
             stand_in = conditions.describe_substitute(key, refusal.stored_as, refusal.left_out)
             wanted = conditions.refused_policy_conditions(

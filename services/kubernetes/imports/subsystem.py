@@ -9,6 +9,7 @@ from typing import Final
 from cilia.concurrency.notify import Signal, finishes_within
 from cilia.concurrency.time_slice import TimeSlice
 from cilia.contracts.announcements import CONDITIONS
+from cilia.contracts.egress import EgressPolicySpec
 from cilia.contracts.keys import Keys
 from cilia.contracts.kinds import kind_of
 from cilia.contracts.pod_pools import PodPoolSpec
@@ -37,6 +38,7 @@ forever.
 """
 POLL_SECONDS: Final = 0.05
 MAX_WARNINGS: Final = 5
+_POLICY_KINDS: Final = (*POLICY.kinds, EgressPolicySpec.kind)
 
 
 class Imports:
@@ -66,7 +68,7 @@ class Imports:
         found = sorted(
             f"the current version of {key} is not enforced: {each.problem.message}"
             for key, each in refusals
-            if kind_of(key) in POLICY.kinds or (kind_of(key) in TRUST_KINDS and not awaits_upgrade(each.problem))
+            if kind_of(key) in _POLICY_KINDS or (kind_of(key) in TRUST_KINDS and not awaits_upgrade(each.problem))
             if each.document and not each.stored_as
         )
         more = [f"{len(found) - MAX_WARNINGS:,} more policies are not enforced"] if len(found) > MAX_WARNINGS else []
@@ -191,7 +193,7 @@ class _ImportLoops:
     async def wait_for_policies(self) -> None:
         """Wait until every existing pod pool and policy is stored or rejected."""
         await self._inventory.reach_in_time(1)
-        for kind in (PodPoolSpec.kind, *POLICY.kinds):
+        for kind in (PodPoolSpec.kind, *_POLICY_KINDS):
             for key in await self._sources.wait_listed(kind):
                 while self._sources.get(key) and key not in self._inventory.stored and not self._is_rejected(key):  # noqa: ASYNC110
                     await asyncio.sleep(POLL_SECONDS)

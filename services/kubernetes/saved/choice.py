@@ -42,7 +42,9 @@ class SavedKeys:
         keys = Keys(cluster)
         self._marks = keys.loadbalancer + "marks/"
         self._importable = (keys.policies, keys.services, keys.objects, keys.policy_secrets, keys.allocations)
-        self._redirects = keys.services + "CiliumLocalRedirectPolicy/"
+        # A redirect's allocation does not show its origin, and is only deleted with its object.
+        # After an invalid edit, only etcd has the enforced version of an egress gateway policy.
+        self._always = keys.services + "CiliumLocalRedirectPolicy/", keys.objects + "CiliumEgressGatewayPolicy/"
         requested = (
             *(*self._importable, self._marks, keys.secrets_version, keys.pools, keys.encryption, keys.numbering),
             *(keys.remotes, keys.secrets, keys.remote_gateways, keys.mesh_generation),
@@ -60,7 +62,7 @@ class SavedKeys:
             *(keys.standings, keys.remote_endpoints, keys.remote_backends, keys.mesh_replicas, keys.export.root),
             *(keys.histories, keys.leaders, keys.fences, keys.all_progress, keys.deleted_addresses),
             *(keys.loadbalancer + "head", keys.loadbalancer + "precedence", keys.loadbalancer + "announced"),
-            *(access_keys(keys), keys.loadbalancer + "gateway-settings"),
+            *(access_keys(keys), keys.loadbalancer + "gateway-settings", keys.loadbalancer + "egress-reports/"),
         )
         too_large = (keys.policy_revisions, keys.service_revisions, keys.flows)
         self.rules = {
@@ -76,8 +78,7 @@ class SavedKeys:
             return Saving.BATCHED if key.startswith(self._reserved) else Saving.NEVER
         if key.startswith(self._marks) and "@" in key.removeprefix(self._marks).partition(",")[0]:
             return Saving.NEVER  # the result of a health check
-        # A redirect's allocation does not show its origin, and is only deleted with its object.
-        if key.startswith(self._importable) and not key.startswith(self._redirects) and _is_from_kubernetes(value):
+        if key.startswith(self._importable) and not key.startswith(self._always) and _is_from_kubernetes(value):
             return Saving.NEVER
         return Saving.AT_ONCE
 

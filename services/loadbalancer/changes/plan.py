@@ -22,8 +22,9 @@ from cilia.replica.origins import OtherOrigin
 from services.loadbalancer.changes.admission import admit
 from services.loadbalancer.changes.cuts import find_cuts
 from services.loadbalancer.changes.pod_pools import admit_pod_pools
-from services.loadbalancer.changes.warnings import warnings_of
+from services.loadbalancer.changes.warnings import MAX_WARNINGS, warnings_of
 from services.loadbalancer.config import Config
+from services.loadbalancer.egress.admission import admit_egress
 from services.loadbalancer.gateways.warnings import warn_about_change
 from services.loadbalancer.state.placements import GATEWAY_AUTHOR, read_placement
 from services.loadbalancer.state.readers import gateway_object, to_row, with_age
@@ -91,6 +92,7 @@ def plan_objects(
     )
     forecast = yield from admit(cache, draft, specs)
     warnings = yield from admit_pod_pools(cache, draft, specs)
+    warnings += (yield from admit_egress(cache.egress, desired))[:MAX_WARNINGS]
     warnings += yield from warnings_of(cache, draft, [each for each in desired.values() if each])
     if not is_imported(author) and author != GATEWAY_AUTHOR:
         warnings += yield from warn_about_change(cache.gateways, desired)

@@ -38,6 +38,11 @@ def _terms(namespace: str, labels: Mapping[str, str]) -> Terms:
     return tuple(intern(f"{namespace} {key}={value}") for key, value in sorted(labels.items()))
 
 
+def labels_of(terms: Terms) -> dict[str, str]:
+    """Return the labels in an identity's terms."""
+    return dict(term.partition(" ")[2].partition("=")[::2] for term in terms)
+
+
 class Pods:
     """All pods of the cluster."""
 
@@ -104,9 +109,13 @@ class Pods:
         for identity in self._identities[term]:
             yield from map(_POD_DECODER.decode, self._pods[identity].values())
 
+    def list_used_terms(self) -> list[Terms]:
+        """Return the terms of each identity that has pods."""
+        return [*filter(None, map(self._terms.get, self._pods.groups))]
+
     def matching(self, namespace: str, selector: str) -> Iterator[Pod]:
         """Yield the pods of a namespace whose identity labels match a label selector."""
         (in_namespace,) = _terms(namespace, {NAMESPACE: namespace})
         for identity, terms in self._identities[in_namespace].items():
-            if selects(selector, dict(term.partition(" ")[2].partition("=")[::2] for term in terms)):
+            if selects(selector, labels_of(terms)):
                 yield from map(_POD_DECODER.decode, self._pods[identity].values())

@@ -15,6 +15,7 @@ class LoadBalancerKeys(Keys):
         self.precedence = self.loadbalancer + "precedence"
         self.announced = self.loadbalancer + "announced"
         self.marks = self.loadbalancer + "marks/"
+        self.egress_reports = self.loadbalancer + "egress-reports/"
         self.gateway_reports = self.loadbalancer + "gateway-reports/"
         self.gateway_settings = self.loadbalancer + "gateway-settings"
         self.gateway_records = self.gateway_reports, self.gateway_settings, access_keys(self)

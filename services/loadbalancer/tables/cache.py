@@ -33,6 +33,7 @@ from cilia.net.spans import Span, ip_to_int
 from cilia.policy.language.cluster_policy import KCNP
 from cilia.replica.unreadable import Unreadable
 from services.loadbalancer.advertising.derivation import AnnouncementTables
+from services.loadbalancer.egress.derivation import EgressTables, PolicyReport
 from services.loadbalancer.gateways.derivation import GatewayTables
 from services.loadbalancer.gateways.reports import Report
 from services.loadbalancer.state.pods import Pods, read_terms
@@ -65,11 +66,14 @@ class Cache:
         precedence: The revision of the key that makes other changes wait; 0 if it does not exist.
     """
 
-    def __init__(self, keys: LoadBalancerKeys, settings: GatewaySettings | None = None) -> None:
+    def __init__(
+        self, keys: LoadBalancerKeys, settings: GatewaySettings | None = None, *, has_egress: bool = False
+    ) -> None:
         self.unreadable = Unreadable()
         self.refused_services: dict[str, str] = {}
         """On the leader: for each gateway whose Service cannot be stored, the reason."""
         self._keys, self._settings = keys, settings or GatewaySettings()
+        self._has_egress = has_egress
         self._folds: dict[str, Callable[[str, Event], None]] = {
             keys.endpoints: self._apply_pod,
             keys.identities: self._apply_identity,
@@ -88,6 +92,7 @@ class Cache:
             keys.remote_backends: self._apply_shared_backend,
             keys.remotes: self._apply_remote,
             keys.standings: self._apply_remote_status,
+            keys.egress_reports: self._apply_egress_report,
             keys.gateway_reports: self._apply_gateway_report,
             keys.gateway_settings: self._apply_gateway_settings,
             access_keys(keys): self._apply_secret_access,
@@ -105,6 +110,7 @@ class Cache:
         self.tables = ServiceTables(self.catalog, self.pods, self.topology, self.remotes)
         self.advertising = AnnouncementTables(self.catalog, self.tables.services)
         self.gateways = GatewayTables(self.catalog, self._settings)
+        self.egress = EgressTables(self.catalog, is_enabled=self._has_egress)
         self.pod_pools: dict[str, PodPool] = {}
         self._memberships: dict[str, Membership] = {}
         self.head, self.precedence = LatestChange(), 0
@@ -135,7 +141,7 @@ class Cache:
     @property
     def conditions(self) -> dict[str, tuple[Condition, ...]]:
         """The conditions of all objects that have any, by key."""
-        return self.advertising.conditions | self.tables.conditions.rows
+        return self.advertising.conditions | self.tables.conditions.rows | self.egress.conditions
 
     @property
     def address_space(self) -> AddressSpace:
@@ -180,6 +186,7 @@ class Cache:
         self.tables.outdated.update(self.catalog.set_object(key, found))
         self.advertising.on_object_change(key)
         self.gateways.on_object_change(key)
+        self.egress.on_object_change(key)
         if found is None:
             self.tables.conditions.set(key, None)
         if key.startswith(PoolSpec.kind):
@@ -224,6 +231,9 @@ class Cache:
         if not rest:
             self.advertising.set_reported(self._read(event, _REPORTED_DECODER.decode) or {})
 
+    def _apply_egress_report(self, policy: str, event: Event) -> None:
+        self.egress.set_report(policy, self._read(event, partial(decode, type=PolicyReport)))
+
     def _apply_gateway_report(self, gateway: str, event: Event) -> None:
         self.gateways.set_report(gateway, self._read(event, partial(decode, type=Report)))
 
@@ -241,11 +251,15 @@ class Cache:
 
     def _apply_node(self, node: str, event: Event) -> None:
         site = self._read(event, NodeLocation.read)
-        self.advertising.set_node(node, _NODE_DECODER.decode(event.record.value) if site else None)
+        row = _NODE_DECODER.decode(event.record.value) if site else None
+        self.advertising.set_node(node, row)
+        self.egress.set_node(node, row)
         self.tables.touch_spans(self.topology.update(node, site, is_stale=node in self.topology.stale))
 
     def _apply_node_labels(self, node: str, event: Event) -> None:
-        self.advertising.set_labels(node, self._read(event, _NODE_LABELS_DECODER.decode))
+        labels = self._read(event, _NODE_LABELS_DECODER.decode)
+        self.advertising.set_labels(node, labels)
+        self.egress.set_labels(node, labels)
 
     def _apply_api_server(self, prefix: str, event: Event) -> None:
         assign(self.tables.api_servers, prefix, self._read(event, lambda _: str(ip_interface(prefix).ip)))

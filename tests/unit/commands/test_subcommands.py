@@ -42,6 +42,7 @@ def test_node_list_is_sorted_by_name(cluster: FakeCluster) -> None:
         "is_absent": False,
         "is_cordoned": False,
         "has_host_firewall": False,
+        "has_egress_gateway": False,
         "stale_since": None,
         "stale_since_ns": 0,
     }

@@ -28,6 +28,8 @@ rules:
   - {"apiGroups": ["cilium.io"], "resources": ["ciliumpodippools/status"], "verbs": ["patch"]}
   - {"apiGroups": ["cilium.io"], "resources": ["ciliumlocalredirectpolicies"], "verbs": ["get", "list", "watch"]}
   - {"apiGroups": ["cilium.io"], "resources": ["ciliumlocalredirectpolicies/status"], "verbs": ["patch"]}
+  - {"apiGroups": ["cilium.io"], "resources": ["ciliumegressgatewaypolicies"], "verbs": ["get", "list", "watch"]}
+  - {"apiGroups": ["cilium.io"], "resources": ["ciliumegressgatewaypolicies/status"], "verbs": ["patch"]}
 gateway:
   - {"apiGroups": ["gateway.networking.k8s.io"], "resources": ["gatewayclasses"], "verbs": ["get", "list", "watch"]}
   - {"apiGroups": ["gateway.networking.k8s.io"], "resources": ["gatewayclasses/status"], "verbs": ["patch"]}
@@ -82,6 +84,7 @@ definitions:
   - "ciliumbgpnodeconfigoverrides.cilium.io"
   - "ciliumpodippools.cilium.io"
   - "ciliumlocalredirectpolicies.cilium.io"
+  - "ciliumegressgatewaypolicies.cilium.io"
   - "ciliumendpoints.cilium.io"
   - "ciliumidentities.cilium.io"
   - "ciliumnodes.cilium.io"

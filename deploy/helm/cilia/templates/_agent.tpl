@@ -23,6 +23,7 @@
 {{- if eq (toString .Values.policyDenyResponse) "icmp" }}
   {{- $_ := set $own "policy_deny_response" "icmp" }}
 {{- end }}
+{{- if (.Values.egressGateway).enabled }}{{ $_ := set $own "egress_gateway" true }}{{ end }}
 {{- if (.Values.hostFirewall).enabled }}
   {{- $ports := .Values.ports }}
   {{- $_ := set $own "host_firewall" true }}

@@ -35,6 +35,7 @@ from services.agent.subsystem import Subsystem
 
 log = logging.getLogger(__name__)
 
+REPORT_SECONDS: Final = 30.0
 POOLS_SECONDS: Final = 5.0
 """How long a registration waits for the pools table."""
 
@@ -65,6 +66,7 @@ class NodeSubsystem(Subsystem):
         self.pool = AddressPool(
             config.versions, released=read_releases(releases), save=partial(write_releases, releases)
         )
+        self._has_egress = config.egress_gateway
         self._own_pools = (config.pool, config.pool6)
         self.registered = Signal[Addresses]()
         self.comparison_due = Signal[Revision]()
@@ -81,6 +83,7 @@ class NodeSubsystem(Subsystem):
             routing=routing,
             has_envoy=self._envoy.is_installed,
             has_host_firewall=config.host_firewall,
+            has_egress_gateway=config.egress_gateway,
         )
         file = Path(config.state_directory) / MEMBERSHIP_FILE
         self.registration = Registration(bus, own, self.pool, file, self._on_registered)
@@ -106,7 +109,21 @@ class NodeSubsystem(Subsystem):
             "envoy presence": partial(self._envoy.run, self.registration),
             "blocks": self.registration.request_blocks,
             "spare blocks": self.registration.return_blocks,
+            **({"egress presence": self._report_egress} if self._has_egress else {}),
         }
+
+    async def _report_egress(self) -> None:
+        """Repeat the setting while the node's row lacks it, because an older ipam drops it."""
+
+        def is_missing() -> bool:
+            row = self.tables.nodes.rows(ONE_SHARD).get(self.registration.node)
+            return row is not None and not row.has_egress_gateway
+
+        while True:
+            await self.tables.nodes.wait_until(is_missing)
+            await asyncio.sleep(REPORT_SECONDS)
+            if is_missing():
+                self.registration.report_again()
 
     def warnings(self) -> list[str]:
         """Return why the installed Envoy is unusable."""

@@ -78,4 +78,4 @@ def test_crd_cel_rule_rejects_unknown_top_level_fields() -> None:
 def test_changed_crd_requires_schema_version_bump() -> None:
     """Clusters upgrade a CRD only for a new edition. Raise EDITION and update the digest here."""
     manifests = json.dumps([each.manifest() for each in DEFINITIONS], sort_keys=True)
-    assert (EDITION, hashlib.sha256(manifests.encode()).hexdigest()[:12]) == (4, "1fb95903a058")
+    assert (EDITION, hashlib.sha256(manifests.encode()).hexdigest()[:12]) == (5, "82a80bb011a6")

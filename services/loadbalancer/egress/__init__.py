@@ -1,0 +1,1 @@
+"""Publishes egress gateway policies with their nodes, and derives their conditions."""

@@ -1,0 +1,93 @@
+"""Derives an egress gateway policy's conditions from the responses of its gateways. No I/O."""
+
+from collections.abc import Collection, Mapping, Sequence
+from typing import Final
+
+from cilia.client.formatting import join_few
+from cilia.contracts.announcements import Condition
+from cilia.contracts.egress import EgressPolicy, EgressStatus, GatewayGroup
+
+Responses = Mapping[str, EgressStatus]
+MAX_DETAILS: Final = 3
+REDUNDANT: Final = "Redundant"
+SETTING: Final = "egress_gateway (Helm: egressGateway.enabled)"
+AGENT_DISABLED: Final = f"the agent is too old, or lacks the setting {SETTING}"
+
+
+def describe_disabled(nodes: Collection[str]) -> str:
+    """Name the nodes that enforce no egress gateway policies; empty if there are none."""
+    if not nodes:
+        return ""
+    return f"egress gateway policies are not enforced on {join_few(sorted(nodes))}: {AGENT_DISABLED}"
+
+
+def describe_unserved(policy: EgressPolicy, responses: Responses) -> str:
+    """Return why some of a policy's packets find no gateway, or an empty string."""
+    found = []
+    for group in policy.groups:
+        if not group.nodes:
+            found.append(f"no node matches {group.node_selector!r}")
+        elif len(faults := _list_faults(group, responses)) == len(group.nodes):
+            found += faults
+    return f"it has no gateway that works: {_join(found)}" if found else ""
+
+
+def has_faults(policy: EgressPolicy, responses: Responses) -> bool:
+    """Return True if one of a policy's gateways does not serve it."""
+    return any(_list_faults(group, responses) for group in policy.groups)
+
+
+def policy_conditions(policy: EgressPolicy, responses: Responses, disabled: str, overlap: str) -> tuple[Condition, ...]:
+    """Return a policy's conditions, of which ``Ready`` is the first."""
+    unserved = describe_unserved(policy, responses)
+    reason = "Unreadable" if policy.unknown else "Disabled" if disabled else "NoGateway"
+    ready = _condition("Ready", reason, policy.unknown or disabled or unserved)
+    redundant = _condition(REDUNDANT, "NoStandby", _describe_single(policy, responses))
+    return (
+        ready,
+        Condition(REDUNDANT, False, "NoGateway") if unserved or policy.unknown else redundant,
+        _condition("PortsAvailable", "PortsExhausted", _describe_exhaustion(policy, responses)),
+        _condition("Unambiguous", "Overlap", overlap),
+    )
+
+
+def _condition(kind: str, reason: str, problem: str) -> Condition:
+    return Condition(kind, not problem, reason if problem else kind, problem, is_problem=bool(problem))
+
+
+def _join(details: Sequence[str]) -> str:
+    distinct = [*dict.fromkeys(details)]
+    more = f"; and {len(distinct) - MAX_DETAILS:,} more" if len(distinct) > MAX_DETAILS else ""
+    return "; ".join(distinct[:MAX_DETAILS]) + more
+
+
+def _list_faults(group: GatewayGroup, responses: Responses) -> list[str]:
+    return [f"{node.name}: {fault}" for node in group.nodes if (fault := _find_fault(group, responses.get(node.name)))]
+
+
+def _find_fault(group: GatewayGroup, status: EgressStatus | None) -> str:
+    if status is None:
+        return "its agent does not respond"
+    if group.id not in status.served:
+        return next(iter(status.obstacles), "its agent has not programmed the policy")
+    return status.served[group.id].problem or status.unannounced.get(group.id, "")
+
+
+def _describe_single(policy: EgressPolicy, responses: Responses) -> str:
+    found = []
+    for group in policy.groups:
+        faults = _list_faults(group, responses)
+        if len(group.nodes) - len(faults) == 1:
+            found += faults or [f"only {group.nodes[0].name} matches {group.node_selector!r}"]
+    return f"it has no standby gateway: {_join(found)}" if found else ""
+
+
+def _describe_exhaustion(policy: EgressPolicy, responses: Responses) -> str:
+    found = [
+        f"from {each.address} to {each.destination} on {node.name}"
+        for group in policy.groups
+        for node in group.nodes
+        if (served := responses.get(node.name, EgressStatus()).served.get(group.id))
+        for each in served.exhausted
+    ]
+    return f"new connections are dropped, because source ports are exhausted {_join(sorted(found))}" if found else ""

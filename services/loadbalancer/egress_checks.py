@@ -1,0 +1,197 @@
+"""Asks agents about egress gateway policies: for the conditions, and for a client's ``--wait``.
+
+For the conditions, the leader asks only the gateways. It stores a policy's result in etcd when that
+changes, so that all replicas publish the same conditions. It is idle without policies.
+"""
+
+import asyncio
+import logging
+import time
+from collections.abc import Collection, Iterable
+from typing import Final
+
+from msgspec.json import encode
+
+from cilia.bus import Bus
+from cilia.concurrency.notify import finishes_within
+from cilia.concurrency.time_slice import TimeSlice, run_sliced
+from cilia.contracts.egress import AGENT_EGRESS, AskEgress, EgressPolicy, EgressStatus
+from cilia.contracts.ids import NodeName, history_of
+from cilia.contracts.loadbalancer import ServicesInForce
+from cilia.contracts.names import display_key
+from cilia.contracts.recovery import APPLIED_EGRESS
+from cilia.errors import Refused, Unavailable
+from cilia.kvstore import KvstoreError
+from cilia.replica.marks import Step
+from cilia.rpc.fanout import Fanout
+from cilia.rpc.node_poll import MAX_REASONS, NodePoll, summarize_reasons
+from services.loadbalancer.egress.conditions import (
+    AGENT_DISABLED,
+    describe_disabled,
+    describe_unserved,
+    has_faults,
+    policy_conditions,
+)
+from services.loadbalancer.egress.derivation import KEY_PREFIX, PolicyReport, egress_spec
+from services.loadbalancer.egress.overlaps import find_overlaps, find_rivals
+from services.loadbalancer.egress.publication import EGRESS_NOT_PERMITTED
+from services.loadbalancer.informer import Informer
+from services.loadbalancer.state.pods import labels_of
+
+log = logging.getLogger(__name__)
+
+ROUND_SECONDS, POLL_SECONDS = 3.0, 0.25
+RESPONSE_SECONDS: Final = 2.0
+SECONDS_PER_GATEWAY: Final = 0.005
+"""Delay after a round for each node of each group, which limits the leader's load."""
+GRACE_SECONDS: Final = 3.0
+"""Time for which a new version of a policy stays pending while a gateway lacks it."""
+SECONDS_PER_IDENTITY: Final = 0.005
+"""Delay between two searches for overlaps among unchanged policies, for each identity."""
+
+
+async def _ask_gateways(bus: Bus, policies: Iterable[EgressPolicy], request: AskEgress) -> dict[str, EgressStatus]:
+    nodes = {node.name for policy in policies for group in policy.groups for node in group.nodes}
+    outcomes = await Fanout(bus, AGENT_EGRESS, request).gather(nodes, RESPONSE_SECONDS)
+    return {node: each for node, each in outcomes.items() if isinstance(each, EgressStatus)}
+
+
+class EgressChecks:
+    """Keeps the policies' reports up to date, and the mark that a recovery waits for."""
+
+    def __init__(self, informer: Informer) -> None:
+        self._informer = informer
+        self._rows: dict[str, EgressPolicy] = {}
+        self._pending_since: dict[str, float] = {}
+        self._overlaps: dict[str, str] = {}
+        self._search_at = 0.0
+
+    async def run(self) -> None:
+        """Run rounds until cancelled."""
+        informer = self._informer
+        await informer.ready.wait()
+        while True:
+            await informer.progressed.wait_until(self._has_work)
+            try:
+                await self._mark_source()
+                if not informer.barrier.is_recovering:
+                    await self._check()
+            except (KvstoreError, Unavailable) as error:
+                log.warning("failed to store the state of the egress gateway policies, will retry: %s", error)
+                await asyncio.sleep(ROUND_SECONDS)
+            gateways = sum(len(group.nodes) for policy in self._rows.values() for group in policy.groups)
+            await asyncio.sleep(POLL_SECONDS + gateways * SECONDS_PER_GATEWAY)
+            if not (self._pending_since or informer.barrier.is_recovering):
+                changed = informer.progressed.wait_until(lambda: informer.cache.egress.rows != self._rows)
+                await finishes_within(ROUND_SECONDS, changed)
+
+    def _has_work(self) -> bool:
+        tables = self._informer.cache.egress
+        return bool(tables.rows or tables.reports) or APPLIED_EGRESS in self._informer.barrier.marks.sources
+
+    async def _mark_source(self) -> None:
+        """Keep an empty etcd from the nodes while only a user can bring the policies back."""
+        cache, barrier = self._informer.cache, self._informer.barrier
+        async with self._informer.turn:
+            history = history_of(self._informer.revision)
+            specs = [egress_spec(cache.catalog.objects.get(KEY_PREFIX + name)) for name in cache.egress.rows]
+        if history != barrier.marks.history:
+            return
+        if any(not (spec and spec.is_imported) for spec in specs):
+            await barrier.mark_read(history, APPLIED_EGRESS)
+        elif APPLIED_EGRESS in barrier.marks.sources and not barrier.is_recovering:
+            await barrier.mark(history, Step.RETIRED, APPLIED_EGRESS)
+
+    async def _check(self) -> None:
+        informer = self._informer
+        async with informer.turn:
+            tables, request = informer.cache.egress, AskEgress(informer.egress.last_change)
+            is_due = tables.rows != self._rows or time.monotonic() >= self._search_at
+            self._rows, digests, matching = dict(tables.rows), dict(tables.digests), dict(tables.matching)
+            rivals = find_rivals([*self._rows.values()]) if is_due else []
+            identities = informer.cache.pods.list_used_terms() if rivals else []
+        if is_due:
+            self._overlaps = await run_sliced(find_overlaps(rivals, map(labels_of, identities), matching))
+            self._search_at = time.monotonic() + len(identities) * SECONDS_PER_IDENTITY
+        responses = await _ask_gateways(informer.bus, self._rows.values(), request)
+        disabled, now, time_slice = describe_disabled(tables.disabled_nodes), time.monotonic(), TimeSlice()
+        since, self._pending_since, writes = self._pending_since, {}, []
+        for name, policy in self._rows.items():
+            conditions = policy_conditions(policy, responses, disabled, self._overlaps.get(name, ""))
+            old, new = tables.reports.get(name), PolicyReport(digests[name], conditions)
+            is_starting = (not old or old.digest != new.digest) and has_faults(policy, responses)
+            if is_starting and now - since.get(name, now) < GRACE_SECONDS:
+                self._pending_since[name] = since.get(name, now)
+            elif new != old:
+                writes.append((informer.keys.egress_reports + name, encode(new)))
+            await time_slice.maybe_yield()
+        if writes:
+            await informer.etcd.put_many(writes)
+        if gone := [informer.keys.egress_reports + name for name in tables.reports if name not in tables.rows]:
+            await informer.etcd.delete_many(gone)
+
+
+class EgressWait:
+    """A client's wait until all nodes have programmed some policies, and gateways serve them."""
+
+    def __init__(self, informer: Informer, keys: Collection[str]) -> None:
+        self.poll = NodePoll()
+        self.done: dict[str, ServicesInForce] = {}
+        self._informer = informer
+        self._names = [key.removeprefix(KEY_PREFIX) for key in keys if key.startswith(KEY_PREFIX)]
+        self._unserved: list[str] = []
+
+    @property
+    def reasons(self) -> tuple[str, ...]:
+        """What the wait is still waiting for."""
+        if self.poll.late and self._informer.egress.is_refused:
+            return (EGRESS_NOT_PERMITTED,)
+        disabled = self._informer.cache.egress.disabled_nodes
+        late = {node: AGENT_DISABLED if node in disabled else reason for node, reason in self.poll.late.items()}
+        return *self._unserved[:MAX_REASONS], *summarize_reasons(late)
+
+    async def run(self) -> None:
+        """Wait. The caller must set a timeout."""
+        if not self._names:
+            return
+        informer = self._informer
+        async with informer.turn:
+            # A deletion does not concern the nodes that have never enforced the policy.
+            exempt = () if self._policies() else informer.cache.egress.disabled_nodes
+            nodes = [NodeName(each) for each in informer.cache.topology.sites if each not in exempt]
+            request = AskEgress(informer.egress.last_change)
+        fanout, unconnected = Fanout(informer.bus, AGENT_EGRESS, request), set[NodeName]()
+        groups = {group.id for policy in self._policies() for group in policy.groups}
+
+        def find_obstacle(node: NodeName, response: EgressStatus | Refused) -> str:
+            if isinstance(response, Refused):
+                return response.problem.message
+            if response.obstacles:
+                return response.obstacles[0]
+            self.done[node] = ServicesInForce(True, endpoints=response.endpoints, realised_ns=time.time_ns())
+            if all(each.gateway for group, each in response.used.items() if group in groups):
+                return ""
+            if node in unconnected:
+                del self.done[node]
+                return "no gateway responds to its probes"
+            unconnected.add(node)  # asked again once a gateway serves the policy
+            return ""
+
+        await self.poll.run(fanout, nodes, find_obstacle)
+        await self._wait_for_gateways(request)
+        await self.poll.run(fanout, unconnected, find_obstacle)
+
+    def _policies(self) -> list[EgressPolicy]:
+        rows = self._informer.cache.egress.rows
+        return [rows[name] for name in self._names if name in rows]
+
+    async def _wait_for_gateways(self, request: AskEgress) -> None:
+        while True:
+            async with self._informer.turn:
+                policies = self._policies()
+            responses = await _ask_gateways(self._informer.bus, policies, request)
+            found = ((each.name, describe_unserved(each, responses)) for each in policies)
+            self._unserved = [f"{display_key(KEY_PREFIX + name)}: {text}" for name, text in found if text]
+            if not self._unserved:
+                return
+            await asyncio.sleep(POLL_SECONDS)
