@@ -29,6 +29,12 @@ DEFAULT_LISTEN_PORT: Final = 10179
 """Port on which BIRD listens if no ``localPort`` is set. BIRD must listen on some port, and this
 leaves port 179 free for the host.
 """
+STANDBY: Final = (0xFFFF_FFFF, 0xC11A)
+"""Start of a large community that marks a standby's route. Its last number is the standby's rank.
+
+Peers get the rank as MED and AS path length instead. The first number is reserved (RFC 7300).
+"""
+MAX_PREPENDS: Final = 8
 
 RouteClass = tuple[tuple[str, Attributes], ...]
 """Names of peer configs, sorted, each with the attributes that its peers get."""
@@ -96,6 +102,10 @@ def _render_filter(peering: Peering, classes: Mapping[int, RouteClass]) -> Itera
             continue
         steps = ["bgp_origin = ORIGIN_IGP;"]
         for numbers in attributes.communities:
+            if numbers[:2] == STANDBY:
+                prepends = 0 if _is_internal(peering) else min(numbers[2], MAX_PREPENDS)
+                steps += [f"bgp_med = {numbers[2]:d};", *[f"bgp_path.prepend({peering.local_asn:d});"] * prepends]
+                continue
             name = "bgp_large_community" if len(numbers) == 3 else "bgp_community"
             steps.append(f"{name}.add(({', '.join(f'{number:d}' for number in numbers)}));")
         if attributes.local_preference >= 0 and _is_internal(peering):

@@ -6,8 +6,8 @@ from enum import Enum, auto
 from ipaddress import ip_network
 from typing import Final, NamedTuple
 
-from cilia.bird.config import RouteClass
-from cilia.contracts.announcements import Attributes, Export
+from cilia.bird.config import STANDBY, RouteClass
+from cilia.contracts.announcements import Attributes, Export, selects
 from cilia.contracts.services import BackendState
 from cilia.net.spans import family_of
 from services.agent.lb.balancer.directory import ServiceView
@@ -32,6 +32,30 @@ class PrefixAdvert(NamedTuple):
     attributes: Attributes
     is_aggregate: bool = False
     is_leaving: bool = False
+
+
+class EgressRoute(NamedTuple):
+    """A floating egress address that this node can serve."""
+
+    address: str
+    labels: dict[str, str]
+    """The labels of the egress gateway policy."""
+    rank: int = 0
+    """Number of gateways that routers should prefer to this node."""
+    is_leaving: bool = False
+
+
+def egress_adverts(exports: Iterable[Export], route: EgressRoute) -> Iterator[PrefixAdvert]:
+    """Yield a host route for each export that would select a LoadBalancer IP with these labels.
+
+    A drained gateway keeps the route, because it is the last resort of the pods' nodes too.
+    """
+    rank = Attributes(((*STANDBY, route.rank),) if route.rank else ())
+    for export in exports:
+        choice = export.services if export.family == family_of(route.address) else None
+        if choice and choice.balancer_ips and selects(choice.selector, route.labels):
+            prefix, attributes = str(ip_network(route.address)), export.attributes.merge(rank)
+            yield PrefixAdvert(prefix, export.peer_config, attributes, is_leaving=route.is_leaving)
 
 
 def network_adverts(exports: Iterable[Export], interfaces: Mapping[str, tuple[str, ...]]) -> Iterator[PrefixAdvert]:

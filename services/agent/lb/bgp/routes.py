@@ -24,8 +24,8 @@ log = logging.getLogger(__name__)
 BATCH_SIZE: Final = 32
 BATCH_DELAY_SECONDS: Final = 0.005
 """Delay between batches. A burst would overflow BIRD's netlink socket."""
-_NETWORKS: Final = ""
-"""Source of the prefixes that belong to no Service."""
+_NETWORKS, _EGRESS = "", "egress"
+"""Sources of the prefixes that belong to no Service."""
 
 
 class RouteReconciler:
@@ -80,8 +80,12 @@ class RouteReconciler:
         return {name for route in routes for name, _ in classes.get(route.metric, ())}
 
     def set_networks(self, wishes: Iterable[PrefixAdvert]) -> None:
-        """Replace the prefixes that belong to no Service."""
+        """Replace the pod networks and the addresses of interfaces."""
         self._pending |= self._desired.replace(_NETWORKS, wishes)
+
+    def set_egress(self, wishes: Iterable[PrefixAdvert]) -> None:
+        """Replace the floating egress addresses."""
+        self._pending |= self._desired.replace(_EGRESS, wishes)
 
     async def recompute_routes(self, exports: Sequence[Export], drain: DrainState, *, is_complete: bool) -> None:
         """Recompute the routes of the outdated Services."""

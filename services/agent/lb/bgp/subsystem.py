@@ -26,7 +26,7 @@ from services.agent.lb.announced_addresses import AddressReport, AnnouncementsSu
 from services.agent.lb.balancer.change_check import ChangeCheck
 from services.agent.lb.balancer.directory import ServiceView
 from services.agent.lb.balancer.subsystem import BalancerSubsystem
-from services.agent.lb.bgp.desired import DrainState, network_adverts
+from services.agent.lb.bgp.desired import DrainState, EgressRoute, egress_adverts, network_adverts
 from services.agent.lb.bgp.handover import can_hand_over
 from services.agent.lb.bgp.host import Host, read_host
 from services.agent.lb.bgp.monitor import UNKNOWN, Monitor
@@ -65,6 +65,7 @@ class BgpSubsystem(Subsystem):
         self._clock = asyncio.get_running_loop().time
         self._row: Announcements | None = None
         self._derived: object = None
+        self._derived_egress: object = None
         self._loaded: object = None
         self._confirmed: object = None
         """The peerings and exports that had been loaded when the speaker last responded."""
@@ -77,6 +78,7 @@ class BgpSubsystem(Subsystem):
         self._can_hand_over: bool | None = None
         """None until a leaving node has asked its substitutes."""
         self._error = ""
+        self._egress: Sequence[EgressRoute] | None = ()
         self._is_used, self._may_lack_routes = asyncio.Event(), False
         balancer.directory.service_changed.subscribe(self._on_service_change)
         announced.changed.subscribe(self._follow_row)
@@ -93,6 +95,23 @@ class BgpSubsystem(Subsystem):
             self._drained_at = min(self._drained_at, self._clock()) if is_leaving else math.inf
             self._is_used.set()
             self._due.set()
+
+    def set_egress_routes(self, routes: Sequence[EgressRoute] | None) -> None:
+        """Replace the floating egress addresses. None keeps the routes of the previous agent."""
+        if routes != self._egress:
+            self._egress, self._derived_egress = routes, None
+            if self._row:
+                self._due.set()
+
+    def why_unadvertised(self, route: EgressRoute) -> str:
+        """Return why no peer gets the route to an egress address, or an empty string."""
+        if not (self._row and self._row.peerings):
+            return "no CiliumBGPClusterConfig gives the node a peer"
+        if not any(egress_adverts(self._row.exports, route)):
+            return "no CiliumBGPAdvertisement for LoadBalancerIPs of this IP family selects the policy's labels"
+        receivers = self._routes.find_receivers(route.address, ())
+        obstacles = self._monitor.find_obstacles(receivers, family_of(route.address))
+        return min(obstacles, default=self._error or "the BGP speaker does not have the route yet")
 
     def loops(self) -> dict[str, Loop]:
         """Return the loop that writes, and those that watch the speaker and the routes."""
@@ -242,7 +261,11 @@ class BgpSubsystem(Subsystem):
         if self._derived != (row.exports, drain):
             self._derived = (row.exports, drain)
             self._routes.outdated |= self._balancer.directory.views.select_public()
-        await self._routes.recompute_routes(row.exports, drain, is_complete=self._balancer.reconciler.plan.is_complete)
+        if self._derived_egress != row.exports:
+            self._derived_egress = row.exports
+            self._routes.set_egress(each for route in self._egress or () for each in egress_adverts(row.exports, route))
+        is_complete = self._balancer.reconciler.plan.is_complete and self._egress is not None
+        await self._routes.recompute_routes(row.exports, drain, is_complete=is_complete)
         await self._routes.write([each for each in self._monitor.sessions.values() if not isinstance(each, str)])
         if is_poll:
             await self._speaker.load()

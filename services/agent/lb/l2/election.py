@@ -57,6 +57,10 @@ class Election:
         self._unannounced: dict[bytes, None] = {}
         self._repeat_at: dict[bytes, float] = {}
 
+    def is_claimed(self, address: bytes) -> bool:
+        """Return True if this candidate or a rival holds an address."""
+        return address in self.held or any(self._claims.rivals(address))
+
     def mark_changed(self, addresses: Iterable[bytes]) -> None:
         """Mark addresses for re-evaluation in the next step."""
         self._doubted.update(addresses)
@@ -112,14 +116,20 @@ class Election:
 
     def _update_claim(self, address: bytes, now: float) -> bool:
         """Schedule or cancel the claim of an address. Return True if this node should hold it."""
-        blocks = Candidate.blocks_sticky_claim if address in self._sticky else Candidate.blocks_claim
-        wins = Candidate.outranks if address in self.held else blocks
-        if address not in self._wanted or any(wins(each, self._own, address) for each in self._claims.rivals(address)):
+        if address not in self._wanted or self._is_outranked(address):
             self._claim_at.pop(address, None)
             return False
         if address not in self.held:
-            self._claim_at.setdefault(address, max(now, self._listens_until) + self._own.claim_delay_seconds(address))
+            self._claim_at.setdefault(address, max(now, self._listens_until) + self._claim_delay_seconds(address))
         return True
+
+    def _is_outranked(self, address: bytes) -> bool:
+        blocks = Candidate.blocks_sticky_claim if address in self._sticky else Candidate.blocks_claim
+        wins = Candidate.outranks if address in self.held else blocks
+        return any(wins(each, self._own, address) for each in self._claims.rivals(address))
+
+    def _claim_delay_seconds(self, address: bytes) -> float:
+        return self._own.claim_delay_seconds(address)
 
     def _adverts(self, pages: Iterable[int], life_seconds: float) -> list[Advert]:
         return [Advert(self._own, page, life_seconds, b"".join(self._holdings.pages.get(page, ()))) for page in pages]

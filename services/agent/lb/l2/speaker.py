@@ -1,5 +1,5 @@
-"""Answers ARP and NDP on one uplink for the Service addresses that this node is elected to
-announce, and takes part in that election.
+"""Answers ARP and NDP on one uplink for the addresses that this node is elected to announce, and
+takes part in that election.
 """
 
 import asyncio
@@ -9,8 +9,7 @@ from typing import Final
 from cilia.concurrency.notify import Wakeup
 from services.agent.datapath.netlink.queries import Carrier
 from services.agent.lb.l2.adverts import Advert
-from services.agent.lb.l2.candidacy import EligibleAddresses
-from services.agent.lb.l2.election import Election
+from services.agent.lb.l2.election import Election, Step
 from services.agent.lb.l2.neighbours import ETHERNET, build_announcement, reply_to_arp, reply_to_solicitation
 from services.agent.lb.l2.rank import Candidate, ConnectionState
 from services.agent.lb.l2.sockets import ADVERT_GROUP, ETH_P_ADVERT, LinkSockets, receive
@@ -21,13 +20,14 @@ REST_FACTOR: Final = 4
 
 The delay stays between one and five times REST_SECONDS.
 """
+Notify = Callable[[Collection[bytes], Collection[bytes]], None]
 
 
 class Speaker:
     """Announces addresses on one uplink, once :meth:`set_carrier` reports that the link is up.
 
     Args:
-        wanted: Addresses that the node may claim. Call :meth:`mark_changed` after changing them.
+        elect: Starts an election at the given time, whenever the link comes up.
         standing: Returns the current state of the node's bus connection.
         notify: Called with the addresses that were gained and the addresses that were lost.
     """
@@ -36,11 +36,11 @@ class Speaker:
         self,
         sockets: LinkSockets,
         own: Candidate,
-        wanted: EligibleAddresses,
+        elect: Callable[[float], Election],
         standing: Callable[[], ConnectionState],
-        notify: Callable[[Collection[bytes], Collection[bytes]], None],
+        notify: Notify,
     ) -> None:
-        self._sockets, self._own, self._wanted, self._state, self._notify = sockets, own, wanted, standing, notify
+        self._sockets, self._own, self._elect, self._state, self._notify = sockets, own, elect, standing, notify
         self._loop = asyncio.get_running_loop()
         self._carrier = Carrier(is_up=False, changes=0, mac=bytes(6))
         self._election = Election(own, frozenset(), 0.0)
@@ -56,8 +56,12 @@ class Speaker:
         """Whether the link is up."""
         return self._carrier.is_up
 
+    def is_claimed(self, address: bytes) -> bool:
+        """Return True if any node on the link holds an address."""
+        return self._election.is_claimed(address)
+
     def mark_changed(self, addresses: Iterable[bytes]) -> None:
-        """Re-evaluate addresses that were added to ``wanted`` or removed from it."""
+        """Re-evaluate addresses that the node may now claim, or may no longer claim."""
         self._election.mark_changed(addresses)
         self._due.set()
 
@@ -70,8 +74,8 @@ class Speaker:
         previous, self._carrier = self._carrier, carrier
         if carrier.is_up != previous.is_up:
             self._notify((), self.held)
-            wanted = self._wanted.addresses if carrier.is_up else frozenset()
-            self._election = Election(self._own, wanted, self._loop.time(), self._wanted.sticky)
+            now = self._loop.time()
+            self._election = self._elect(now) if carrier.is_up else Election(self._own, frozenset(), now)
         elif carrier != previous:
             self._election.announce(self.held)
         self._due.set()
@@ -88,7 +92,7 @@ class Speaker:
             self._run_round(self._loop.time())
             self._advertise(self._election.shutdown_adverts())
 
-    def _run_round(self, now: float) -> None:
+    def _run_round(self, now: float) -> Step:
         """Run one round of the election, and answer ARP and NDP.
 
         Advertisements are read first, because other nodes may have taken over during a stall.
@@ -96,7 +100,7 @@ class Speaker:
         sockets, election, mac = self._sockets, self._election, self._carrier.mac
         for frame in receive(sockets.adverts):
             if advert := Advert.parse(frame[ETHERNET.size :]):
-                election.receive_advert(advert, now)
+                self._receive_advert(advert, ETHERNET.unpack_from(frame)[1], now)
         election.set_connection_state(self._state())
         step = election.step(now)
         self._advertise(step.adverts)
@@ -108,6 +112,10 @@ class Speaker:
                     sockets.send(reply)
         if step.gained or step.lost:
             self._notify(step.gained, step.lost)
+        return step
+
+    def _receive_advert(self, advert: Advert, _sender_mac: bytes, now: float, /) -> None:
+        self._election.receive_advert(advert, now)
 
     def _advertise(self, adverts: Iterable[Advert]) -> None:
         for advert in adverts:

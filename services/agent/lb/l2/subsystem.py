@@ -4,41 +4,27 @@ active only while the node is eligible to announce an address.
 
 import asyncio
 from collections import defaultdict
-from collections.abc import Awaitable, Callable, Collection, Iterable, Sequence
+from collections.abc import Iterable, Sequence
 from functools import partial
-from itertools import islice
-from typing import Final, TypeVar
 
-from cilia.concurrency.notify import Wakeup
-from cilia.contracts.agent_events import AgentEventKind
 from cilia.contracts.announcements import Announcements, L2Rule
 from cilia.diagnostics.metrics import Metrics
 from cilia.process.lifecycle import Loop
-from services.agent.base.address import ip_text, parse_packed, unpack_ip
-from services.agent.base.keyed_loops import KeyedLoops
+from services.agent.base.address import parse_packed
 from services.agent.datapath.kernel import Kernel
 from services.agent.datapath.loader.uplinks import Segment
-from services.agent.datapath.netlink.notifications import Subject
-from services.agent.datapath.netlink.queries import read_carrier
 from services.agent.lb.announced_addresses import AddressReport, AnnouncementsSubsystem
 from services.agent.lb.balancer.change_check import ChangeCheck
 from services.agent.lb.balancer.directory import ServiceDirectory, ServiceView
 from services.agent.lb.l2.candidacy import EligibleAddresses, applies_to
-from services.agent.lb.l2.neighbours import solicited_group
+from services.agent.lb.l2.election import Election
 from services.agent.lb.l2.rank import Candidate, ConnectionState, ConnectionTracker, candidate_id
 from services.agent.lb.l2.report import LinkState, report_address
 from services.agent.lb.l2.sockets import LinkSockets
-from services.agent.lb.l2.speaker import Speaker
+from services.agent.lb.l2.speaker import Notify, Speaker
+from services.agent.lb.l2.uplinks import UplinkSpeakers
 from services.agent.monitoring.events.log import EventLog
 from services.agent.subsystem import Subsystem
-
-T = TypeVar("T")
-
-RETRY_SECONDS: Final = 2.0
-MIN_CHECK_SECONDS: Final = 0.05
-"""Minimum interval between checks of an uplink. Pod links also cause netlink notifications."""
-MAX_LOGGED: Final = 64
-"""Maximum number of gained or lost addresses per change that are logged as events."""
 
 
 class AnnouncerSubsystem(Subsystem):
@@ -59,10 +45,7 @@ class AnnouncerSubsystem(Subsystem):
         self._applied: dict[int, tuple[Segment, tuple[L2Rule, ...], bool]] = {}
         """Each current uplink -> its subnets, its rules, and whether it is a main uplink."""
         self._candidacies = defaultdict[int, EligibleAddresses](partial(EligibleAddresses, log.node))
-        self._uplinks = KeyedLoops(self._run_speaker)
-        self._speakers: dict[int, Speaker] = {}
-        self._errors: dict[int, str] = {}
-        self._attended: tuple[int, ...] = ()
+        self._uplinks = UplinkSpeakers(kernel, log, subject="Service IPs", make_speaker=self._make_speaker)
         directory.service_changed.subscribe(self._on_service_change)
         announced.changed.subscribe(self._follow_rules)
         announced.checking_change.subscribe(self._check_change)
@@ -76,14 +59,14 @@ class AnnouncerSubsystem(Subsystem):
 
     def errors(self) -> Iterable[str]:
         """Return an error for each uplink on which announcing fails."""
-        return [error for uplink, error in self._errors.items() if uplink in self._attended]
+        return [error for uplink, error in self._uplinks.errors.items() if uplink in self._uplinks.attended]
 
     def register_metrics(self, metrics: Metrics) -> None:
         """Register the gauge of announced addresses."""
         metrics.gauge(
             "addresses_announced",
             "Service IPs that this node announces, counted once per uplink",
-            lambda: sum(len(each.held) for each in self._speakers.values()),
+            lambda: sum(len(each.held) for each in self._uplinks.speakers.values()),
         )
 
     def warnings(self) -> Iterable[str]:
@@ -102,7 +85,7 @@ class AnnouncerSubsystem(Subsystem):
             check.find_addresses([rule.services for rule in self._rules if rule.name in check.scope.l2_policies])
         )
         for address in check.addresses:
-            if any(parse_packed(address) in self._candidacies[uplink].addresses for uplink in self._attended):
+            if any(parse_packed(address) in self._candidacies[uplink].addresses for uplink in self._uplinks.attended):
                 check.announcements[address] = "the L2 election has no winner yet"
 
     def _follow_rules(self, row: Announcements) -> None:
@@ -121,8 +104,8 @@ class AnnouncerSubsystem(Subsystem):
             if previous.get(uplink) != self._applied[uplink]:
                 views = self._directory.views.select_public()
                 candidacy = self._candidacies[uplink]
-                self._notify_speaker(uplink, candidacy.set_rules(rules, views, None if is_main else segment))
-        for uplink in self._candidacies.keys() - {*self._applied, *self._attended, *self._speakers}:
+                self._uplinks.mark_changed(uplink, candidacy.set_rules(rules, views, None if is_main else segment))
+        for uplink in self._candidacies.keys() - {*self._applied, *self._uplinks.attended, *self._uplinks.speakers}:
             del self._candidacies[uplink]
         self._choose_uplinks()
 
@@ -134,70 +117,25 @@ class AnnouncerSubsystem(Subsystem):
     def _link_state(self, uplink: int, segment: Segment) -> LinkState:
         if uplink not in self._applied:
             return LinkState(segment)
-        eligible, speaker = self._candidacies[uplink].addresses, self._speakers.get(uplink)
+        eligible, speaker = self._candidacies[uplink].addresses, self._uplinks.speakers.get(uplink)
         if speaker is None:
-            return LinkState(segment, eligible, problem=self._errors.get(uplink, ""))
+            return LinkState(segment, eligible, problem=self._uplinks.errors.get(uplink, ""))
         return LinkState(segment, eligible, speaker.held, "" if speaker.has_carrier else f"{segment.name} has no link")
 
     def _on_service_change(self, name: str, before: ServiceView | None, after: ServiceView | None) -> None:
         for uplink in self._applied:
             if changed := self._candidacies[uplink].update_service(before, after, name):
-                self._notify_speaker(uplink, changed)
+                self._uplinks.mark_changed(uplink, changed)
                 self._choose_uplinks()
 
-    def _notify_speaker(self, uplink: int, changed: set[bytes]) -> None:
-        if uplink in self._speakers:
-            self._speakers[uplink].mark_changed(changed)
-
     def _choose_uplinks(self) -> None:
-        wanted = tuple(uplink for uplink in self._applied if self._candidacies[uplink].addresses)
-        for uplink in {*self._attended, *wanted}:
-            self._uplinks.set(uplink, is_wanted=uplink in wanted)
-        self._attended = wanted
+        self._uplinks.attend(uplink for uplink in self._applied if self._candidacies[uplink].addresses)
 
-    async def _run_speaker(self, uplink: int) -> None:
-        sockets = await self._retry(uplink, partial(self._kernel.links.run, LinkSockets, uplink))
-        own, changed = Candidate(candidate_id(self._cluster, self._events.node, sockets.name)), Wakeup()
-        notify = partial(self._record_address_events, sockets.name, changed)
-        speaker = self._speakers[uplink] = Speaker(
-            sockets, own, self._candidacies[uplink], self._connection_state, notify
-        )
-        try:
-            with self._kernel.monitor(Subject.LINKS) as notifications:
-                async with asyncio.TaskGroup() as group:
-                    group.create_task(speaker.run())
-                    group.create_task(notifications.watch(changed.set))
-                    while True:
-                        await self._retry(uplink, partial(self._check_uplink, uplink, sockets, speaker))
-                        await asyncio.sleep(MIN_CHECK_SECONDS)
-                        await changed.wait()
-        finally:
-            del self._speakers[uplink]
-            await self._kernel.links.run(sockets.close)
-
-    async def _check_uplink(self, uplink: int, sockets: LinkSockets, speaker: Speaker) -> None:
-        speaker.set_carrier(await self._kernel.links.run(read_carrier, uplink))
-        await self._kernel.links.run(sockets.join_groups, set(filter(None, map(solicited_group, speaker.held))))
-
-    async def _retry(self, uplink: int, attempt: Callable[[], Awaitable[T]]) -> T:
-        while True:
-            try:
-                result = await attempt()
-            except OSError as error:
-                self._errors[uplink] = f"failed to announce Service IPs on device {uplink}, will retry: {error}"
-                await asyncio.sleep(RETRY_SECONDS)
-            else:
-                self._errors.pop(uplink, None)
-                return result
+    def _make_speaker(self, uplink: int, sockets: LinkSockets, notify: Notify) -> Speaker:
+        own, wanted = Candidate(candidate_id(self._cluster, self._events.node, sockets.name)), self._candidacies[uplink]
+        elect = partial(Election, own, wanted.addresses, sticky=wanted.sticky)
+        return Speaker(sockets, own, elect, self._connection_state, notify)
 
     def _connection_state(self) -> ConnectionState:
         now = asyncio.get_running_loop().time()
         return self._contact.update_state(now, is_connected=self._bus.connected, is_leaving=self._is_leaving)
-
-    def _record_address_events(
-        self, device: str, changed: Wakeup, gained: Collection[bytes], lost: Collection[bytes]
-    ) -> None:
-        changed.set()
-        for kind, addresses in ((AgentEventKind.ADDRESS_GAINED, gained), (AgentEventKind.ADDRESS_LOST, lost)):
-            for address in islice(addresses, MAX_LOGGED):
-                self._events.add(kind, ip_text(unpack_ip(address)), detail=f"on {device}")
