@@ -13,7 +13,6 @@ _NO_ENVOY_TEXT: Final = "Cilia takes no raw configuration for Envoy, so its list
 _EFFECTS: Final = {
     "CiliumBGPPeeringPolicy": "its BGP sessions do not start; convert it to a CiliumBGPClusterConfig",
     "CiliumClusterwideEnvoyConfig": _NO_ENVOY_TEXT,
-    "CiliumEgressGatewayPolicy": "its pods' traffic leaves from their own nodes, without the egress IP",
     "CiliumEnvoyConfig": _NO_ENVOY_TEXT,
     "CiliumExternalWorkload": "the machine does not join the cluster",
     "CiliumNodeConfig": "its nodes get the same settings as all others",

@@ -6,12 +6,16 @@ It uses the same parsers as Cilia's components.
 from collections.abc import Iterator, Sequence
 from typing import Final
 
+from msgspec.structs import replace
+
 from cilia.balancing import parse as balancing
 from cilia.balancing.warnings import object_warnings
+from cilia.contracts.egress import EgressPolicySpec
 from cilia.contracts.kinds import KINDS
 from cilia.contracts.migration import MigrationFinding, Support
 from cilia.dns.patterns import EVERY_NAME
 from cilia.migration.annotations import Result, check_annotations
+from cilia.migration.egress import check_egress_policy
 from cilia.migration.fields import child, list_at, source_of, subject_of, text_at, walk
 from cilia.migration.gateways import is_gateway_object
 from cilia.migration.kinds import check_unparsed, group_of
@@ -132,7 +136,11 @@ def _is_icmp_type_0(at: Field) -> bool:
 
 def _check_balancing(at: Field) -> Iterator[Result]:
     at.document.warnings.clear()
-    for text in object_warnings(balancing.parse_object(at, "default")):
+    parsed = balancing.parse_object(at, "default")
+    if isinstance(parsed.spec, EgressPolicySpec):
+        yield from check_egress_policy(at, parsed.spec)
+        parsed = replace(parsed, spec=replace(parsed.spec, warnings=()))
+    for text in object_warnings(parsed):
         yield _classify_warning(text.partition(": ")[2], at)
     for text in at.document.warnings:
         if "metadata.namespace: " not in text:  # Kubernetes drops it too

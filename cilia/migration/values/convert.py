@@ -50,6 +50,7 @@ _KEY_MAPPING: Final[dict[str, tuple[str, Callable[[Value], object]]]] = {
     "envoy.httpNormalizePath": ("envoy.httpNormalizePath", boolean),
     "debug.enabled": ("settings.log.level", lambda value: "debug" if boolean(value) else "info"),
     "devices": ("agent.settings.uplinks", lambda value: [*map(_DEVICE_READER, read_list(value))]),
+    "egressGateway.enabled": ("egressGateway.enabled", boolean),
     "endpointHealthChecking.enabled": ("agent.settings.health.endpoint", boolean),
     "endpointLockdownOnMapOverflow": ("endpointLockdownOnMapOverflow", boolean),
     "hostFirewall.enabled": ("hostFirewall.enabled", boolean),

@@ -49,6 +49,7 @@ _TUNING: Final = (
     "authentication: enabled gcInterval queueSize rotatedIdentitiesQueueSize mutual.connectTimeout mutual.port",
     "bpf: ctAccounting distributedLRU.enabled enableTCX policyMapPressureMetricsThreshold preallocateMaps tproxy",
     "ciliumEndpointSlice: enabled rateLimits sliceMode configDriftDetection: driftChecker enabled ignoredKeys",
+    "egressGateway: installRoutes maxPolicyEntries reconciliationTriggerInterval",
     "debug: metricsSamplingInterval verbose endpointStatus: enabled status",
     "envoy: debug.admin.port initialFetchTimeoutSeconds policyRestoreTimeoutDuration xdsMode",
     "envoy.log: accessLogBufferSize accessLogEnabled defaultLevel format format_json.* path",
@@ -110,7 +111,7 @@ _OPTIONS: Final = (
 _OF_MISSING_FEATURES: Final = (
     "it configures a component that Cilia does not have; the finding about its switch applies",
     # The one exception to listing each option: these are unused, or their switch has a finding.
-    "alibabacloud.* azure.* datapathPlugins.* egressGateway.* eni.* envoyConfig.* l2podAnnouncements.* nodeinit.*",
+    "alibabacloud.* azure.* datapathPlugins.* eni.* envoyConfig.* l2podAnnouncements.* nodeinit.*",
     "vtep.* authentication.mutual.spire.* operator.prometheus.tls.* encryption: ipsec.* ztunnel.*",
     "gatewayAPI.hostNetwork.* ingressController.hostNetwork.* clustermesh: apiserver.* config.* mcsapi.*",
     "hubble: export.dynamic.* metrics.dynamic.* metrics.tls.*",

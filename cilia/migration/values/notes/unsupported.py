@@ -65,7 +65,6 @@ _SERVICES: Final = (
 )
 _NETWORK: Final = (
     ("Cilia has no filter for VLAN tags, so all VLANs reach the node", "bpf.vlanBypass=0|[0]|['0']"),
-    ("pods' traffic leaves from their own nodes", "egressGateway.enabled=false"),
     (
         "Cilia masquerades on all uplinks; see the agent's settings uplinks and masquerade_exclude",
         "egressMasqueradeInterfaces",
