@@ -91,5 +91,7 @@ def match(selections: Sequence[Selection], destination: str) -> Selection | None
 def look_up(entries: Mapping[Network, Selection | None], destination: str) -> Selection | None:
     """Return the entry of the longest prefix that contains an address."""
     address = ip_address(destination)
+    if address.is_link_local:  # as in the data plane; at a gateway, it would be another server
+        return None
     covering = [network for network in entries if address in network]
     return entries[max(covering, key=lambda each: each.prefixlen)] if covering else None

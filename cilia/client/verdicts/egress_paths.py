@@ -18,7 +18,7 @@ from cilia.contracts.tables import PREFIXES
 from cilia.egress.matching import Selection, match, select
 from cilia.errors import NoResponders, Refused, Unavailable
 
-NO_GATEWAY, NO_ADDRESS = "no-egress-gateway", "no-egress-ip"
+NO_GATEWAY = "no-egress-gateway"
 
 
 @dataclass(slots=True)
@@ -86,7 +86,7 @@ class EgressPaths:
         standbys = tuple(each for each in used.responding if each != used.gateway)
         path = replace(path, gateway=used.gateway, address=address, standbys=standbys)
         if addresses and not address:
-            return replace(path, drop=NO_ADDRESS, problem=f"{used.gateway} has no IPv{6 if is_ipv6 else 4} address")
+            return replace(path, drop=NO_GATEWAY, problem=f"{used.gateway} has no IPv{6 if is_ipv6 else 4} address")
         return path
 
     async def _read_policies(self) -> list[EgressPolicy]:
