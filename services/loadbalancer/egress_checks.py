@@ -117,7 +117,9 @@ class EgressChecks:
         disabled, now, time_slice = describe_disabled(tables.disabled_nodes), time.monotonic(), TimeSlice()
         since, self._pending_since, writes = self._pending_since, {}, []
         for name, policy in self._rows.items():
-            conditions = policy_conditions(policy, responses, disabled, self._overlaps.get(name, ""))
+            spec = egress_spec(informer.cache.catalog.objects.get(KEY_PREFIX + name))
+            overlap, remarks = self._overlaps.get(name, ""), spec.warnings if spec else ()
+            conditions = policy_conditions(policy, responses, disabled=disabled, overlap=overlap, remarks=remarks)
             old, new = tables.reports.get(name), PolicyReport(digests[name], conditions)
             is_starting = (not old or old.digest != new.digest) and has_faults(policy, responses)
             if is_starting and now - since.get(name, now) < GRACE_SECONDS:

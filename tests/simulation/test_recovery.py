@@ -1,6 +1,7 @@
 """Tests when agents get the tables of a new history, after etcd has lost data."""
 
 import asyncio
+import json
 from collections.abc import Awaitable, Callable
 from pathlib import Path
 
@@ -10,6 +11,7 @@ from cilia.bus import Bus, connect_bus
 from cilia.contracts.agent import AgentStatus, LocalEndpoints
 from cilia.contracts.ids import NodeName, Revision, history_of
 from cilia.contracts.ipam import DrainNode
+from cilia.contracts.loadbalancer import ApplyServices
 from cilia.contracts.messages import Empty, Revised
 from cilia.contracts.policies import ApplyPolicies, PolicyFile, SyncPolicies
 from cilia.contracts.realisation import Realised, WaitRealised
@@ -19,6 +21,7 @@ from laboratory.simulation.cluster import CLUSTER, NATS, Cluster
 from laboratory.simulation.world.acts import Acts
 from laboratory.simulation.world.model import Model
 from tests.cluster.test_faults import WEB
+from tests.unit.egress.objects import manifest
 
 COMPONENTS = ("ipam-1", "identity-1", "policy-1", "loadbalancer-1")
 NODES = ("node1", "node2")
@@ -144,6 +147,25 @@ def test_manually_applied_policy_survives_etcd_wipe_but_not_backup_restore(tmp_p
         await scene.restart(restarted, scene.acts.restore)
         assert (await scene.awaited(), await scene.histories()) == (set(), {2})
 
+    play(tmp_path, scenario)
+
+
+def test_empty_etcd_waits_for_applied_egress_gateway_policies(tmp_path, monkeypatch):
+    async def scenario(scene: Scene) -> None:
+        async def apply() -> None:
+            await scene.ask("loadbalancer", "apply", ApplyServices(json.dumps(manifest())), Revised)
+            await asyncio.sleep(SETTLE_SECONDS)
+
+        await scene.acts.backup()
+        await apply()
+        await scene.restart((), scene.acts.wipe)
+        assert (await scene.awaited(), await scene.histories()) == ({"applied-egress"}, {0})
+        await apply()
+        assert (await scene.awaited(), await scene.histories()) == (set(), {1})
+        await scene.restart(COMPONENTS, scene.acts.restore)
+        assert (await scene.awaited(), await scene.histories()) == (set(), {2})
+
+    monkeypatch.setattr("services.loadbalancer.requests.require_enabled", lambda *_: None)
     play(tmp_path, scenario)
 
 

@@ -9,7 +9,6 @@ from collections.abc import Iterable, Mapping
 from contextlib import suppress
 from dataclasses import dataclass, field
 from functools import partial
-from pathlib import Path
 from typing import Any, Final
 
 import msgspec
@@ -33,9 +32,9 @@ from cilia.files.disk import read_or_set_aside, replace_file
 from cilia.process.lifecycle import Loop
 from cilia.rpc.calls import Calls
 from cilia.table.subscriber import TableSubscriber
+from services.agent.egress.saved import policies_file
 from services.agent.subsystem import Subsystem
 
-POLICIES_FILE: Final = "egress-policies.json"
 RETRY_SECONDS: Final = 5.0
 SEQUENCE_SECONDS: Final = 0.5
 """How long a request waits for the sequence that it names."""
@@ -71,7 +70,7 @@ class EgressPolicies(Subsystem):
 
     def __init__(self, bus: Bus, node: str, state_directory: str) -> None:
         self.changed, self.reporting = Signal[[]](), Signal[EgressReport]()
-        self._bus, self._node, self._file = bus, node, Path(state_directory) / POLICIES_FILE
+        self._bus, self._node, self._file = bus, node, policies_file(state_directory)
         self._table = TableSubscriber(bus, EGRESS, [ONE_SHARD], is_optional=True)
         self._labels = TableSubscriber(bus, EGRESS_NODES, [node], is_optional=True)
         saved = read_or_set_aside(self._file, msgspec.json.Decoder(_Saved).decode)

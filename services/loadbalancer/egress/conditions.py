@@ -3,6 +3,8 @@
 from collections.abc import Collection, Mapping, Sequence
 from typing import Final
 
+from msgspec.structs import replace
+
 from cilia.client.formatting import join_few
 from cilia.contracts.announcements import Condition
 from cilia.contracts.egress import EgressPolicy, EgressStatus, GatewayGroup
@@ -37,14 +39,16 @@ def has_faults(policy: EgressPolicy, responses: Responses) -> bool:
     return any(_list_faults(group, responses) for group in policy.groups)
 
 
-def policy_conditions(policy: EgressPolicy, responses: Responses, disabled: str, overlap: str) -> tuple[Condition, ...]:
-    """Return a policy's conditions, of which ``Ready`` is the first."""
+def policy_conditions(
+    policy: EgressPolicy, responses: Responses, *, disabled: str, overlap: str, remarks: Sequence[str]
+) -> tuple[Condition, ...]:
+    """Return a policy's conditions, with the parser's warnings as ``remarks``."""
     unserved = describe_unserved(policy, responses)
     reason = "Unreadable" if policy.unknown else "Disabled" if disabled else "NoGateway"
     ready = _condition("Ready", reason, policy.unknown or disabled or unserved)
     redundant = _condition(REDUNDANT, "NoStandby", _describe_single(policy, responses))
     return (
-        ready,
+        replace(ready, message="; ".join(remarks)) if ready.status else ready,
         Condition(REDUNDANT, False, "NoGateway") if unserved or policy.unknown else redundant,
         _condition("PortsAvailable", "PortsExhausted", _describe_exhaustion(policy, responses)),
         _condition("Unambiguous", "Overlap", overlap),

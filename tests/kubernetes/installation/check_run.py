@@ -18,6 +18,8 @@ from services.kubernetes.api.resources import Resource
 from services.kubernetes.api.writer import Patch
 from tests.kubernetes.installation.chart import Json
 
+SETTINGS = {"ipam": STALE, "loadbalancer": {"egress_gateway": "true"}}
+
 
 @dataclass
 class CheckRun:
@@ -42,7 +44,7 @@ class CheckRun:
     async def watch(self, *others: str, **settings: str) -> None:
         """Start the watcher, and other services."""
         for name in others:
-            await self.stack.enter_async_context(self.stage.inside(name, **(STALE if name == "ipam" else {})))
+            await self.stack.enter_async_context(self.stage.inside(name, **SETTINGS.get(name, {})))
         await self.stack.enter_async_context(self.start("kubernetes", api_kubeconfig=str(self.kubeconfig), **settings))
         await wait_until(lambda: self.stage.kvstore.get(Keys(self.stage.cluster).leader("kubernetes")))
         self.began = time.monotonic()
@@ -83,7 +85,9 @@ class CheckRun:
     async def is_stored(self, resource: Resource, key: str) -> bool:
         """Tell whether an object's owner has it."""
         keys, own = Keys(self.stage.cluster), f"{resource.kind}/{key if '/' in key else f'/{key}'}"
-        return any([await self.stage.kvstore.get(each) for each in (keys.policy(own), keys.services + own)])
+        return any(
+            [await self.stage.kvstore.get(each) for each in (keys.policy(own), keys.stored_object("loadbalancer", own))]
+        )
 
     async def _call(self, request: Request) -> Json:
         with suppress(NotFound):

@@ -34,6 +34,7 @@ from tests.kubernetes.installation.tokens import token_of
 from tests.services.kubernetes.issuers import running_issuer
 from tests.services.kubernetes.test_exports import ON, publish
 from tests.services.kubernetes.test_workloads import subscribed
+from tests.unit.egress import objects as egress
 
 POLICY: Json = {"spec": {"endpointSelector": {}, "ingress": [{}]}}
 PORTS = [{"port": 80}]
@@ -58,6 +59,7 @@ IMPORTED: dict[Resource, tuple[str, Json]] = {
     **{kinds.IMPORTED[each["kind"]]: ("", {"spec": each["spec"]}) for each in ANNOUNCING},
     kinds.IMPORTED["CiliumPodIPPool"]: ("", {"spec": {"ipv4": {"cidrs": ["10.77.0.0/16"], "maskSize": 24}}}),
     kinds.IMPORTED["CiliumLocalRedirectPolicy"]: ("default/", {"spec": REDIRECT}),
+    kinds.IMPORTED[egress.KIND]: ("", {"spec": egress.manifest()["spec"]}),
     kinds.SERVICES: ("default/", {"spec": {"ports": PORTS}}),
     kinds.ENDPOINT_SLICES: (
         "default/",

@@ -107,6 +107,12 @@ def test_host_firewall_helm_values_reach_the_agent_and_the_policy_component(apis
     assert (policy.host_firewall, policy.host_confirmation, policy.http_normalize_path) == (True, "manual", False)
 
 
+def test_egress_gateway_helm_value_reaches_the_agent_and_the_loadbalancer(apiserver: ApiServer) -> None:
+    objects = render(apiserver, values(egressGateway={"enabled": True}))
+    told = {name for name, _, each in containers(objects) if "CILIA_EGRESS_GATEWAY" in str(each.get("env"))}
+    assert {"agent/agent", "loadbalancer/loadbalancer"} <= told
+
+
 def test_agent_with_a_host_firewall_learns_the_kubelets_api_server(apiserver: ApiServer) -> None:
     objects = render(apiserver, values(hostFirewall={"enabled": True}, apiServers=[], controlPlane=[]))
     pod = objects["DaemonSet/cilia-agent"]["spec"]["template"]["spec"]

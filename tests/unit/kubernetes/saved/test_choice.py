@@ -36,7 +36,10 @@ def test_objects_of_every_kind_are_saved_unless_they_come_from_kubernetes() -> N
     keys |= {KEYS.objects + "FutureKind/shop/web", KEYS.policy_secrets + "shop/web"}
     applied, imported = (msgspec.json.encode(PolicyObject("", "", "", "{}", each)) for each in ("ann", "kubernetes"))
     assert CHOICE.select((key, applied) for key in keys).keys() == keys
-    assert [*CHOICE.select((key, imported) for key in keys)] == [KEYS.services + "CiliumLocalRedirectPolicy/shop/web"]
+    assert CHOICE.select((key, imported) for key in keys).keys() == {
+        KEYS.services + "CiliumLocalRedirectPolicy/shop/web",
+        KEYS.objects + "CiliumEgressGatewayPolicy/shop/web",
+    }
 
 
 @pytest.mark.parametrize(
