@@ -32,6 +32,7 @@ class Configuration:
     """Further flags of the agents, without their dashes, and values."""
     policy_settings: tuple[tuple[str, str], ...] = ()
     """Flags of the policy component."""
+    loadbalancer_settings: tuple[tuple[str, str], ...] = ()
     firewall: str = USUAL
     """The nodes' nftables rules."""
 
@@ -94,7 +95,10 @@ def start_cluster(name: str, configuration: Configuration) -> LocalCluster:
             "health-period-seconds": "0",  # tests count packets, and reuse a cluster right after a fault
             **dict(configuration.agent_settings),
         },
-        service_settings={"policy": dict(configuration.policy_settings)},
+        service_settings={
+            "policy": dict(configuration.policy_settings),
+            "loadbalancer": dict(configuration.loadbalancer_settings),
+        },
         forks=True,
     )
     try:

@@ -3,7 +3,7 @@
 ::
 
     python -m tests.chaos [--minutes 30] [--seed N] [--faults kill,slow-disk] [--first ROUND]
-                          [--each] [--routing native] [--encrypt]
+                          [--each] [--routing native] [--encrypt] [--egress-pods 1000]
 
 The seed determines each round's faults and changes, so ``--seed`` replays a run, and ``--first``
 starts at a given round. The timing of the processes is not reproduced. If an invariant is violated,
@@ -22,6 +22,7 @@ from itertools import count
 from pathlib import Path
 
 from tests.chaos.driver import SHAPE, Driver, running_cluster
+from tests.chaos.egress import DELETING_FAULTS, NewPods
 from tests.chaos.journal import Journal
 from tests.chaos.schedule import Act, Kind, plan_round
 
@@ -34,14 +35,26 @@ def _read_options() -> argparse.Namespace:
     parser.add_argument(
         "--faults",
         type=_read_kinds,
-        default=frozenset(Kind),
         metavar="KIND,...",
         help=f"of {', '.join(Kind)}; by default all",
     )
     parser.add_argument("--encrypt", action="store_true", help="encrypt, rotate keys, and look for clear text")
     parser.add_argument("--each", action="store_true", help="play one fault per round, and every kind at least once")
     parser.add_argument("--routing", choices=("overlay", "native"), default="overlay")
-    return parser.parse_args()
+    parser.add_argument(
+        "--egress-pods",
+        type=int,
+        default=0,
+        metavar="COUNT",
+        help="go on until this many new pods have used an egress gateway; etcd is never emptied",
+    )
+    options = parser.parse_args()
+    excluded = DELETING_FAULTS if options.egress_pods else frozenset()
+    if options.faults is None:
+        options.faults = frozenset(Kind) - excluded
+    elif refused := options.faults & excluded:
+        parser.error(f"--egress-pods cannot be used with the fault {min(refused)}, which deletes the policy")
+    return options
 
 
 def main() -> int:
@@ -49,10 +62,12 @@ def main() -> int:
     options = _read_options()
     journal = Journal()
     journal.note(f"seed {options.seed}, from round {options.first}; faults: {', '.join(sorted(options.faults))}")
-    with running_cluster(f"chaos-{os.getpid()}", journal, options.routing) as (cluster, disks):
-        driver = Driver(cluster, disks, journal, encrypts=options.encrypt)
+    has_egress = options.egress_pods > 0
+    with running_cluster(f"chaos-{os.getpid()}", journal, options.routing, has_egress=has_egress) as (cluster, disks):
+        new_pods = NewPods(cluster, journal) if has_egress else None
+        driver = Driver(cluster, disks, journal, encrypts=options.encrypt, new_pods=new_pods)
         try:
-            rounds = asyncio.run(driver.run(_rounds(options, journal)))
+            rounds = asyncio.run(driver.run(_rounds(options, journal, new_pods)))
         except KeyboardInterrupt:
             journal.note(f"seed {options.seed}: interrupted")
             return 130
@@ -68,12 +83,15 @@ def main() -> int:
     return 0
 
 
-def _rounds(options: argparse.Namespace, journal: Journal) -> Iterator[tuple[int, tuple[Act, ...]]]:
-    """Yield the number and the acts of each round, until the time is up."""
+def _rounds(
+    options: argparse.Namespace, journal: Journal, new_pods: NewPods | None
+) -> Iterator[tuple[int, tuple[Act, ...]]]:
+    """Yield the number and the acts of each round, until the time is up and enough pods ran."""
     min_rounds = len(options.faults) if options.each else 1
     for played, number in enumerate(count(options.first), 1):
         yield number, plan_round(options.seed, number, options.faults, SHAPE, each=options.each)
-        if played >= min_rounds and journal.seconds >= options.minutes * 60:
+        has_enough_pods = not new_pods or new_pods.started >= options.egress_pods
+        if has_enough_pods and played >= min_rounds and journal.seconds >= options.minutes * 60:
             return
 
 

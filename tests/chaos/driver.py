@@ -14,6 +14,7 @@ from cilia.localcluster import processes
 from cilia.localcluster.processes import SERVICES
 from cilia.localcluster.traffic import PacketCounts, steady_udp
 from laboratory.cluster import LocalCluster
+from laboratory.egress.manifests import ENABLED
 from laboratory.encryption import encrypt
 from laboratory.faults.disks import Disk
 from laboratory.policies import Policies
@@ -21,6 +22,7 @@ from laboratory.traffic.echo_servers import echoing
 from laboratory.wait import block_until
 from tests.chaos import etcd
 from tests.chaos.changes import Changes, Pursuit
+from tests.chaos.egress import NewPods
 from tests.chaos.encryption import checking_encryption, request_rotations
 from tests.chaos.faults import Faults
 from tests.chaos.journal import Journal, Violation
@@ -51,15 +53,19 @@ PER_SECOND: Final = 50
 
 
 @contextmanager
-def running_cluster(name: str, journal: Journal, routing: str) -> Iterator[tuple[LocalCluster, dict[str, Disk]]]:
+def running_cluster(
+    name: str, journal: Journal, routing: str, *, has_egress: bool = False
+) -> Iterator[tuple[LocalCluster, dict[str, Disk]]]:
     """Have a cluster whose timers are short, with disks of their own where a fault needs one."""
     journal.note("starting a cluster")
+    egress = ENABLED if has_egress else {}
     cluster = LocalCluster.up(
         name,
         nodes=len(SHAPE.nodes),
         replicas=SHAPE.replicas,
-        agent_settings={"routing": routing},
-        service_settings=SETTINGS,
+        external_host=has_egress,
+        agent_settings={"routing": routing} | egress,
+        service_settings=SETTINGS | {"loadbalancer": SETTINGS["loadbalancer"] | egress},
         forks=True,
     )
     try:
@@ -106,7 +112,13 @@ class Driver:
     """Driver of one run."""
 
     def __init__(
-        self, cluster: LocalCluster, disks: dict[str, Disk], journal: Journal, *, encrypts: bool = False
+        self,
+        cluster: LocalCluster,
+        disks: dict[str, Disk],
+        journal: Journal,
+        *,
+        encrypts: bool = False,
+        new_pods: NewPods | None = None,
     ) -> None:
         servers = {
             group: cluster.pod(SHAPE.server_node(group), NAMESPACE, f"server-{group}", {"server": f"group-{group}"})
@@ -120,6 +132,7 @@ class Driver:
         )
         self.cluster = cluster
         self.encrypts = encrypts
+        self.new_pods = new_pods
         self.journal = journal
         self.world = World(servers, clients)
         self.traffic = Traffic(self.world)
@@ -146,6 +159,8 @@ class Driver:
         async with AsyncExitStack() as stack:
             stack.callback(_hush_connections)
             await stack.enter_async_context(echoing(self.world.servers.values(), tcp=(PORT,), udp=(PORT,)))
+            if self.new_pods:
+                await stack.enter_async_context(echoing([self.new_pods.server], tcp=(PORT,)))
             group = await stack.enter_async_context(asyncio.TaskGroup())
             beside = [
                 group.create_task(each) for each in (self.keeper.run(), *(each.run() for each in pursuits), *tries)
@@ -189,6 +204,9 @@ class Driver:
             async with asyncio.TaskGroup() as faults:
                 if self.encrypts:
                     faults.create_task(request_rotations(self.cluster, self.journal))
+                if self.new_pods:
+                    for node in SHAPE.nodes:
+                        faults.create_task(self.new_pods.churn(node))
                 for act in acts:
                     await asyncio.sleep(started + act.at - self.journal.seconds)
                     self.journal.note(act.what)
@@ -202,6 +220,8 @@ class Driver:
             self.journal.note("healing")
             await self.settlement.settle()
         _check_streams(tallies, started)
+        if self.new_pods:
+            await self.new_pods.check()
         judged = ", ".join(f"{count} {verdict}" for verdict, count in sorted(self.traffic.judged.items()))
         self.journal.note(f"all is well; judged so far: {judged}")
 
