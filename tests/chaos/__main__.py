@@ -22,7 +22,7 @@ from itertools import count
 from pathlib import Path
 
 from tests.chaos.driver import SHAPE, Driver, running_cluster
-from tests.chaos.egress import DELETING_FAULTS, NewPods
+from tests.chaos.egress import NewPods
 from tests.chaos.journal import Journal
 from tests.chaos.schedule import Act, Kind, plan_round
 
@@ -35,6 +35,7 @@ def _read_options() -> argparse.Namespace:
     parser.add_argument(
         "--faults",
         type=_read_kinds,
+        default=frozenset(Kind),
         metavar="KIND,...",
         help=f"of {', '.join(Kind)}; by default all",
     )
@@ -46,15 +47,9 @@ def _read_options() -> argparse.Namespace:
         type=int,
         default=0,
         metavar="COUNT",
-        help="go on until this many new pods have used an egress gateway; etcd is never emptied",
+        help="go on until this many new pods have used an egress gateway",
     )
-    options = parser.parse_args()
-    excluded = DELETING_FAULTS if options.egress_pods else frozenset()
-    if options.faults is None:
-        options.faults = frozenset(Kind) - excluded
-    elif refused := options.faults & excluded:
-        parser.error(f"--egress-pods cannot be used with the fault {min(refused)}, which deletes the policy")
-    return options
+    return parser.parse_args()
 
 
 def main() -> int:

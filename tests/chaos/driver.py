@@ -218,6 +218,8 @@ class Driver:
                         case PodChange(group, slot, place):
                             self.places[group, slot].want(place)
             self.journal.note("healing")
+            if self.new_pods:
+                await self.new_pods.restore_policy(acts)
             await self.settlement.settle()
         _check_streams(tallies, started)
         if self.new_pods:

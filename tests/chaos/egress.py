@@ -1,6 +1,7 @@
 """Starts pods behind an egress gateway during a chaos run, and checks an outside server's log."""
 
 import asyncio
+from collections.abc import Callable, Sequence
 from contextlib import closing, suppress
 from itertools import count
 from typing import Final
@@ -12,15 +13,14 @@ from laboratory.egress.client_log import ClientLog
 from laboratory.egress.eager_pod import EagerPod
 from laboratory.egress.manifests import EGRESS_IPS, floating_policy
 from laboratory.traffic.attempts import reaches_tcp
-from laboratory.wait import wait_until
+from laboratory.wait import wait_while
 from tests.chaos.changes import RETRY_SECONDS
 from tests.chaos.journal import Journal, Violation
-from tests.chaos.schedule import FAULTS_SECONDS, Kind
+from tests.chaos.schedule import FAULTS_SECONDS, Act, Fault, Kind
 from tests.chaos.settlement import HEALING_SECONDS
 from tests.chaos.traffic import PORT
 
 DELETING_FAULTS: Final = frozenset({Kind.LOST_ETCD, Kind.OFFLINE_LOSS})
-"""After these faults the run gives up all applied objects, and thus the egress gateway policy."""
 PAUSE_SECONDS: Final = 0.2
 PODS_PER_IDENTITY: Final = 4
 
@@ -46,6 +46,11 @@ class NewPods:
                 self._answered += is_answered
             await asyncio.sleep(PAUSE_SECONDS)
 
+    async def restore_policy(self, acts: Sequence[Act]) -> None:
+        """Apply the policy again if a round has emptied etcd, as ``cilia status`` asks."""
+        if any(isinstance(act.what, Fault) and act.what.kind in DELETING_FAULTS for act in acts):
+            await _retry(lambda: Services(self._cluster, seconds=10).store(floating_policy()))
+
     async def check(self) -> None:
         """Check the log after a round, and that a new pod on each node reaches the server.
 
@@ -70,13 +75,16 @@ class NewPods:
                 attempts = (reaches_tcp(pod.machine, each, PORT, seconds=seconds) for each in self.server.addresses)
                 return all(await asyncio.gather(*attempts))
             finally:
-                await wait_until(lambda: _disconnect(pod), seconds=HEALING_SECONDS)
+                await _retry(pod.disconnect)
 
 
-async def _disconnect(pod: EagerPod) -> bool:
-    try:
-        await asyncio.to_thread(pod.disconnect)
-    except Failure:
-        await asyncio.sleep(RETRY_SECONDS)
-        return False
-    return True
+async def _retry(request: Callable[[], object]) -> None:
+    async def failure() -> Failure | None:
+        try:
+            await asyncio.to_thread(request)
+        except Failure as error:
+            await asyncio.sleep(RETRY_SECONDS)
+            return error
+        return None
+
+    await wait_while(failure, seconds=HEALING_SECONDS)

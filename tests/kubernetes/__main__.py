@@ -79,6 +79,7 @@ PARTS: Final[dict[str, Callable[[KubernetesCluster], bool]]] = {
     "entity": partial(check_scenarios, "api_entity"),
     "host-firewall": partial(check_scenarios, "host_firewall"),
     "bgp": partial(check_scenarios, "bgp"),
+    "egress": partial(check_scenarios, "egress"),
     "faults": partial(check_scenarios, "control_plane api_faults nodes"),
     "single": partial(check_scenarios, "single_process"),
     "maintenance": partial(check_scenarios, "maintenance"),

@@ -75,6 +75,7 @@ _OWN_SUITES: Final = tuple(
         "bgp",
         "cni",
         "differential",
+        "egress",
         "encryption",
         "footprint",
         "host_firewall",
@@ -137,6 +138,14 @@ SUITES: Final = _with_paths(
         minutes=9,
         tests=("tests/cluster/host_firewall",),
         packages=("bgp", "dns", "ssh"),
+    ),
+    Suite(
+        "egress",
+        "egress gateways before a server that logs its clients: new pods, fail-over, proxies, a mesh, chaos",
+        "pytest tests/cluster/egress",
+        minutes=7,
+        tests=("tests/cluster/egress",),
+        packages=("bgp", "http"),
     ),
     Suite(
         "dns",
@@ -330,7 +339,8 @@ SUITES: Final = _with_paths(
         "kubernetes",
         "two real Kubernetes nodes: workloads, upstream's specs, faults, an upgrade",
         "python -m tests.kubernetes --allow-skip "
-        "--only workloads rates upstream entity http tiers host-firewall dns bgp gateway faults single maintenance release",
+        "--only workloads rates upstream entity http tiers host-firewall dns bgp egress gateway "
+        "faults single maintenance release",
         minutes=60,
         in_ci=InCi.NEVER,
         tests=("tests/kubernetes/scenarios",),

@@ -54,7 +54,7 @@ def test_status_names_a_missing_standby_until_it_gets_the_address(scene):
     scene.wait_for_output("status", "has no standby gateway", "node2")
     scene.add_addresses(scene.hosts["node2"], EGRESS_IPS)
     scene.wait_for("node2", "node3")
-    scene.cilia("status", "--strict", "--wait")
+    scene.cilia("status", "--strict", "--wait", "--timeout=60")
 
 
 def test_port_exhaustion_is_reported_by_destination_and_evicts_nothing(scene):

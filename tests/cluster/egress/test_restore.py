@@ -36,7 +36,7 @@ def test_nodes_keep_the_egress_policy_until_an_empty_etcd_has_it_again(scene):
     scene.wait_for_output("status", "applied-egress")
     scene.expect(EGRESS_IPS)
     scene.services.store(floating_policy())
-    scene.cilia("status", "--wait")
+    scene.cilia("status", "--wait", "--timeout=60")
     scene.wait_for(*GATEWAYS)
     scene.expect(EGRESS_IPS, scene.cluster.pod("node1", "shop", "later", {"app": "later"}), *scene.web)
     expect_alive(held)

@@ -37,7 +37,8 @@ def undo(cluster, installation, world):
 
 
 def test_egress_ip_follows_node_labels_and_survives_a_cordon_and_new_agents(installation, undo, namespace, world):
-    cluster, log = installation.cluster, undo.enter_context(closing(ClientLog(cluster.layout, world)))
+    cluster = installation.cluster
+    log = undo.enter_context(closing(ClientLog(cluster.layout, world)))
 
     def wait_for(*conditions):
         for each in conditions:
