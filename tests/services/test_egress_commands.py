@@ -79,7 +79,7 @@ async def cluster(stage: Harness, monkeypatch: pytest.MonkeyPatch) -> AsyncItera
         await ask(bus, "loadbalancer", "apply", ApplyServices(policy()), ServicesChanged)
         servers = FlowPeer(Reserved.WORLD_IPV4, address=PARTNER), FlowPeer(Reserved.REMOTE_NODE, address="192.168.0.2")
         flows = (
-            DistinctFlow(FlowPeer(pod.identity, "shop/web"), each, 6, 443, PolicyVerdict.ALLOWED, True)
+            DistinctFlow(FlowPeer(pod.endpoint.identity, "shop/web"), each, 6, 443, PolicyVerdict.ALLOWED, True)
             for each in servers
         )
         await ask(bus, "recorder", "record", RecordFlows(POD.node, tuple(flows)), Empty)
