@@ -23,6 +23,7 @@ from cilia.contracts.announcements import (
     ServiceChoice,
 )
 from cilia.contracts.distribution import Beacon, Delta, DeltaBatch, SnapshotChunk, SnapshotRequest
+from cilia.contracts.egress import EgressNode, EgressPolicy, EgressSelector, GatewayGroup, GatewayNode
 from cilia.contracts.host_policy import HostAssignment, Part
 from cilia.contracts.ids import EndpointId, Identity, NodeName
 from cilia.contracts.mesh import Cluster
@@ -63,6 +64,11 @@ from tests.unit.contracts.drawing import ROWS, fields_where, is_required, sample
 every_row = pytest.mark.parametrize("kind", ROWS, ids=lambda kind: kind.__name__)
 
 LAYOUTS: dict[type[Struct], tuple[str, ...]] = {
+    EgressNode: ("labels",),
+    EgressPolicy: ("name", "selectors", "destinations", "excluded", "groups", "unknown", "labels"),
+    EgressSelector: ("pods", "nodes"),
+    GatewayGroup: ("id", "nodes", "egress_ipv4", "egress_ipv6", "interface", "announce", "node_selector"),
+    GatewayNode: ("name", "ipv4", "is_draining"),
     Part: ("key", "digest", "specs"),
     HostAssignment: (
         "wanted",
