@@ -45,7 +45,7 @@ def view_gateways(policy: EgressPolicy, reports: Mapping[NodeName, EgressStatus]
         return
     for group in policy.groups:
         if not group.nodes:
-            problem = f"no node matches {group.node_selector!r}, so the packets are dropped"
+            problem = f"{group.why_empty}, so the packets are dropped"
             yield EgressGatewayView(policy.name, "", group.addresses, group.announce, "failed", problems=(problem,))
         yield from (_view_node(policy.name, group, node, reports) for node in group.nodes)
 

@@ -54,6 +54,13 @@ class GatewayGroup(Row, frozen=True):
     announce: str = ""
     """``l2`` or ``bgp`` if the nodes announce the addresses, which are then on no device."""
     node_selector: str = ""
+    conflict: str = ""
+    """Describes another use of a floating address. While there is one, the group has no nodes."""
+
+    @property
+    def why_empty(self) -> str:
+        """For a group without nodes, the reason."""
+        return self.conflict or f"no node matches {self.node_selector!r}"
 
     @property
     def is_floating(self) -> bool:

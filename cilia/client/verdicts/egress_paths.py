@@ -76,7 +76,7 @@ class EgressPaths:
         if used is None:
             return replace(path, problem=f"the agent of {node} reports no gateway for it")
         if not group.nodes:
-            return replace(path, drop=NO_GATEWAY, problem=f"no node matches {group.node_selector!r}")
+            return replace(path, drop=NO_GATEWAY, problem=group.why_empty)
         if not used.gateway:
             names = join_few(each.name for each in group.nodes)
             return replace(path, drop=NO_GATEWAY, problem=f"{node} gets no response from {names}")

@@ -25,6 +25,7 @@ from services.loadbalancer.changes.pod_pools import admit_pod_pools
 from services.loadbalancer.changes.warnings import MAX_WARNINGS, warnings_of
 from services.loadbalancer.config import Config
 from services.loadbalancer.egress.admission import admit_egress
+from services.loadbalancer.egress.collisions import check_egress_addresses
 from services.loadbalancer.gateways.warnings import warn_about_change
 from services.loadbalancer.state.placements import GATEWAY_AUTHOR, read_placement
 from services.loadbalancer.state.readers import gateway_object, to_row, with_age
@@ -90,6 +91,7 @@ def plan_objects(
     yield from allocate(
         draft, specs, max_pending=min(config.etcd.max_txn_ops - OVERHEAD - 2 * len(changed), MAX_SERVED)
     )
+    yield from check_egress_addresses(cache.egress, draft, specs)
     forecast = yield from admit(cache, draft, specs)
     warnings = yield from admit_pod_pools(cache, draft, specs)
     warnings += (yield from admit_egress(cache.egress, desired))[:MAX_WARNINGS]

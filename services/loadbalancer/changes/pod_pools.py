@@ -1,11 +1,12 @@
-"""Rejects a CiliumPodIPPool that overlaps Service addresses or cannot be used for pods.
+"""Rejects a CiliumPodIPPool that overlaps Service or egress addresses or cannot be used for pods.
 
 The second check covers the conflicts for which the ipam component could not apply the pool.
 """
 
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping
 from contextlib import suppress
 from dataclasses import replace
+from itertools import chain
 
 from cilia.allocation.draft import Draft
 from cilia.allocation.errors import ValueTaken
@@ -16,6 +17,7 @@ from cilia.contracts.pod_pools import PodPoolSpec
 from cilia.contracts.service_objects import AnySpec
 from cilia.contracts.tables import Pool
 from cilia.net.spans import Span, ip_to_int
+from services.loadbalancer.egress.collisions import list_egress_addresses
 from services.loadbalancer.tables.cache import Cache
 
 
@@ -46,18 +48,25 @@ def admit_pod_pools(cache: Cache, draft: Draft, changed: Mapping[str, AnySpec | 
             if row and row.binding and row.binding.is_retired:
                 warnings.append(f"pod pool {key} takes no new pods, and stays until the nodes have returned its blocks")
             elif row:
-                yield from _check_services(draft, prefix + name, row, rows.get(key))
+                taken = chain(_service_addresses(draft), _floating_addresses(cache, changed))
+                yield from _check_addresses(taken, prefix + name, row, rows.get(key))
             assign(rows, key, row)
     return tuple(warnings)
 
 
-def _check_services(draft: Draft, key: str, row: Pool, old: Pool | None) -> Steps[None]:
+def _check_addresses(taken: Iterable[tuple[str, Span]], key: str, row: Pool, old: Pool | None) -> Steps[None]:
     added = {cidr: Span.of(cidr) for cidr in row.cidrs if not old or cidr not in old.cidrs}
-    for user, used in _service_addresses(draft) if added else ():
+    for user, used in taken if added else ():
         for cidr, span in added.items():
             if span.overlaps(used):
                 raise ValueTaken(key, f"spec.ipv{span.family}.cidrs", cidr, f"overlaps {user}")
         yield
+
+
+def _floating_addresses(cache: Cache, changed: Mapping[str, AnySpec | None]) -> Iterator[tuple[str, Span]]:
+    for each in list_egress_addresses(cache.egress, changed):
+        if each.group.is_floating:
+            yield f"the floating address {each.address} of {each.user}", Span.of(each.address)
 
 
 def _service_addresses(draft: Draft) -> Iterator[tuple[str, Span]]:

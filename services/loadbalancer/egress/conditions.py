@@ -28,7 +28,7 @@ def describe_unserved(policy: EgressPolicy, responses: Responses) -> str:
     found = []
     for group in policy.groups:
         if not group.nodes:
-            found.append(f"no node matches {group.node_selector!r}")
+            found.append(group.why_empty)
         elif len(faults := _list_faults(group, responses)) == len(group.nodes):
             found += faults
     return f"it has no gateway that works: {_join(found)}" if found else ""

@@ -5,16 +5,18 @@ A policy's row changes only with the policy or with one of its gateways.
 """
 
 import zlib
+from collections.abc import Callable
 from typing import Final, NamedTuple, cast
 
 from msgspec import Struct
 from msgspec.json import encode
+from msgspec.structs import replace
 
 from cilia.allocation.catalog import Catalog
 from cilia.allocation.index import assign
 from cilia.concurrency.time_slice import Steps
 from cilia.contracts.announcements import Condition, selects
-from cilia.contracts.egress import EgressNode, EgressPolicy, EgressPolicySpec, GatewayNode
+from cilia.contracts.egress import EgressNode, EgressPolicy, EgressPolicySpec, GatewayGroup, GatewayNode
 from cilia.contracts.names import display_key
 from cilia.contracts.node_labels import NodeLabels, selectable_labels
 from cilia.contracts.service_objects import ServiceObject
@@ -71,6 +73,8 @@ class EgressTables:
         self._nodes: dict[str, Node] = {}
         self._labels: dict[str, NodeLabels] = {}
         self._gateways: dict[str, tuple[GatewayNode, ...]] = {}
+        self._conflicts: dict[str, str] = {}
+        """Floating addresses that have another use, each with a description of it."""
         self._outdated_nodes: set[str] = set()
         self._outdated_policies: set[str] = set()
 
@@ -107,6 +111,22 @@ class EgressTables:
         assign(self.digests, name, zlib.crc32(encode(policy)) if policy else None)
         self._outdated_policies.add(name)
         self._start()
+
+    def find_conflicts(self, owner_of: Callable[[str], str]) -> Steps[None]:
+        """Suspend each group whose floating address a node or a pod pool has taken since."""
+        found = {}
+        for policy in self.parsed.values():
+            for address in (each for group in policy.groups if group.is_floating for each in group.addresses):
+                if owner := owner_of(address):
+                    found[address] = f"the floating address {address} belongs to {owner}"
+            yield
+        if found != self._conflicts:
+            self._conflicts = found
+            self._outdated_policies.update(self.parsed)
+
+    def _suspend_on_conflict(self, group: GatewayGroup) -> GatewayGroup:
+        conflict = next(filter(None, map(self._conflicts.get, group.addresses)), "")
+        return replace(group, nodes=(), conflict=conflict) if conflict and group.is_floating else group
 
     def _start(self) -> None:
         if not self.is_used:
@@ -164,6 +184,7 @@ class EgressTables:
         row, conditions, key = None, None, KEY_PREFIX + name
         if name in self.parsed:
             row, report = with_nodes(self.parsed[name], self._gateways_of), self.reports.get(name)
+            row = replace(row, groups=tuple(map(self._suspend_on_conflict, row.groups)))
             conditions = report.conditions if report and report.digest == self.digests[name] else (PENDING,)
         if row != self.rows.get(name):
             assign(self.rows, name, row)

@@ -131,6 +131,7 @@ class Cache:
             yield
         if moves_addresses:
             yield from self._suspend_redirects()
+            yield from self.egress.find_conflicts(self._owner_of)
         if moves_pod_pools:
             space = self.address_space
             for spec in self.catalog.pod_pools.values():
@@ -156,16 +157,20 @@ class Cache:
         """Suspend each redirect whose address a Service, a pod pool or a node has taken since."""
         suspended = {}
         for name, spec in self.catalog.address_redirects.items():
-            span = Span(ip_to_int(spec.address), ip_to_int(spec.address))
-            owners = [f"Service {each}" for each in self.catalog.holders.get(Claim(spec.address), ())]
-            owners += [f"pod pool {each}" for each, pool in self.pod_pools.items() if pool.overlaps(span)]
-            if node := self.topology.node_at(spec.address):
-                owners.append(f"node {node}")
-            if owners:
-                suspended[name] = min(owners)
+            if owner := self._owner_of(spec.address):
+                suspended[name] = owner
             yield
         self.tables.outdated.update(name for name, _ in suspended.items() ^ self.tables.suspended.items())
         self.tables.suspended = suspended
+
+    def _owner_of(self, address: str) -> str:
+        """Name a Service, a pod pool or a node that has an address; empty if none has."""
+        span = Span(ip_to_int(address), ip_to_int(address))
+        owners = [f"Service {each}" for each in self.catalog.holders.get(Claim(address), ())]
+        owners += [f"pod pool {each}" for each, pool in self.pod_pools.items() if pool.overlaps(span)]
+        if node := self.topology.node_at(address):
+            owners.append(f"node {node}")
+        return min(owners, default="")
 
     def _read(self, event: Event, read: Callable[[bytes], T]) -> T | None:
         return self.unreadable.guard(event.key, lambda: None if event.removed else read(event.record.value), None)

@@ -67,7 +67,7 @@ LAYOUTS: dict[type[Struct], tuple[str, ...]] = {
     EgressNode: ("labels",),
     EgressPolicy: ("name", "selectors", "destinations", "excluded", "groups", "unknown", "labels"),
     EgressSelector: ("pods", "nodes"),
-    GatewayGroup: ("id", "nodes", "egress_ipv4", "egress_ipv6", "interface", "announce", "node_selector"),
+    GatewayGroup: ("id", "nodes", "egress_ipv4", "egress_ipv6", "interface", "announce", "node_selector", "conflict"),
     GatewayNode: ("name", "ipv4", "is_draining"),
     Part: ("key", "digest", "specs"),
     HostAssignment: (
