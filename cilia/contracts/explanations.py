@@ -209,7 +209,7 @@ class Side(Message, frozen=True):
     blocked_by: str = ""
     """Why the pod's node drops the flow whatever the rules say: ``lockdown``, ``labels``,
     ``policy-not-ready``, ``peer-not-ready``, ``secret``, ``no-frontend``, ``no-backend``,
-    ``source-range`` or ``no-egress-gateway``. Only the command line sets it.
+    ``source-range``, ``no-egress-gateway`` or ``nat-protocol``. Only the command line sets it.
     Unless the rules deny the flow too, ``because`` is then ``prohibited``.
     """
     secrets: tuple[str, ...] = ()
