@@ -71,7 +71,7 @@ class FakeBus:
 class Setting:
     """The subsystem over fakes, and what it told whom."""
 
-    def __init__(self, directory: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    def __init__(self, directory: Path, monkeypatch: pytest.MonkeyPatch, **settings: Any) -> None:
         self.kernel, self.bus = FakeKernel(), FakeBus()
         self.tables = {
             name: MirroredTable[Any, Any]() for name in ("nodes", "endpoints", "addresses", "prefixes", "pools")
@@ -81,7 +81,7 @@ class Setting:
         subscribed = Tables(resolved=resolved.subscriber, **{k: v.subscriber for k, v in self.tables.items()})
         monkeypatch.setattr(Tables, "subscribe", lambda *_: subscribed)
         monkeypatch.setattr(module, "set_gateways", lambda device, of: self.told.append(f"{device} has {of}"))
-        config = Config(node=NodeName("node1"), ipv4="192.0.2.1", state_directory=str(directory))
+        config = Config(node=NodeName("node1"), ipv4="192.0.2.1", state_directory=str(directory), **settings)
         self.tables["pools"].commit({"default": Pool("10.1.0.0/16", 28)})
         self.subsystem = NodeSubsystem(config, cast(Kernel, self.kernel), cast(Any, self.bus))
 
@@ -192,3 +192,12 @@ def test_a_restarted_agent_does_not_reuse_the_address_that_was_just_freed(
     restarted = Setting(tmp_path, monkeypatch).subsystem.pool
     restarted.set_blocks(["10.1.0.0/28"])
     assert restarted.allocate() != freed
+
+
+async def test_egress_setting_is_reported_again_if_an_older_ipam_dropped_it(tmp_path, monkeypatch) -> None:
+    monkeypatch.setattr(module, "REPORT_SECONDS", 0.001)
+    setting = Setting(tmp_path, monkeypatch, egress_gateway=True)
+    async with running(setting.subsystem.registration.run), running(setting.subsystem.loops()["egress presence"]):
+        await setting.subsystem.registration.incarnation()
+        setting.tables["nodes"].commit({"node1": Node(NodeName("node1"), "192.0.2.1")})
+        await until(lambda: setting.bus.asked.count("RegisterNode") > 1)
