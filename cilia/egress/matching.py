@@ -23,7 +23,7 @@ class Selection(NamedTuple):
 
     policy: EgressPolicy
     group: GatewayGroup | None
-    """The pod's group. None means drop, because the policy needs node labels that are unknown."""
+    """The pod's group. None means drop, because the labels of the pod or its node are unknown."""
 
 
 def select(
@@ -36,9 +36,11 @@ def select(
         node_labels: The labels of the pod's node; None if they are unknown.
         pod: ``namespace/name``, which chooses among a policy's groups.
     """
-    own = {key: value for source, key, value in map(Label.parse, labels) if source == DEFAULT_SOURCE}
-    if NAMESPACE not in own:  # not a workload
-        return ()
+    given = tuple(labels)
+    own = {key: value for source, key, value in map(Label.parse, given) if source == DEFAULT_SOURCE}
+    if NAMESPACE not in own:  # not a workload, or one that has no labels yet
+        waiting = sorted(policies, key=lambda each: each.name) if "reserved:init" in given else []
+        return tuple(Selection(each, None) for each in waiting)
     found, of_node = [], dict(node_labels or {})
     for policy in policies:
         wanted = [each.nodes for each in policy.selectors if selects(each.pods, own)]

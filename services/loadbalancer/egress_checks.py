@@ -25,6 +25,7 @@ from cilia.kvstore import KvstoreError
 from cilia.replica.marks import Step
 from cilia.rpc.fanout import Fanout
 from cilia.rpc.node_poll import MAX_REASONS, NodePoll, summarize_reasons
+from services.loadbalancer.egress.admission import describe_filtered_labels
 from services.loadbalancer.egress.conditions import (
     AGENT_DISABLED,
     describe_disabled,
@@ -118,7 +119,8 @@ class EgressChecks:
         since, self._pending_since, writes = self._pending_since, {}, []
         for name, policy in self._rows.items():
             spec = egress_spec(informer.cache.catalog.objects.get(KEY_PREFIX + name))
-            overlap, remarks = self._overlaps.get(name, ""), spec.warnings if spec else ()
+            overlap = self._overlaps.get(name, "")
+            remarks = (*spec.warnings, *describe_filtered_labels(policy)) if spec else ()
             conditions = policy_conditions(policy, responses, disabled=disabled, overlap=overlap, remarks=remarks)
             old, new = tables.reports.get(name), PolicyReport(digests[name], conditions)
             is_starting = (not old or old.digest != new.digest) and has_faults(policy, responses)

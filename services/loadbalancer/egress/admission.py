@@ -1,6 +1,7 @@
 """Checks a change of egress gateway policies against the cluster. No I/O."""
 
 from collections.abc import Iterable, Iterator, Mapping
+from typing import Final
 
 from cilia.allocation.errors import BadObject, NoCapacity, ValueTaken
 from cilia.concurrency.time_slice import Steps
@@ -13,6 +14,8 @@ from cilia.contracts.service_objects import ServiceObject
 from cilia.label_filter import read_label_filter
 from services.loadbalancer.egress.conditions import SETTING, describe_disabled
 from services.loadbalancer.egress.derivation import KEY_PREFIX, EgressTables, egress_spec
+
+_FILTER: Final = read_label_filter(())
 
 
 def require_enabled(tables: EgressTables, keys: Iterable[str]) -> None:
@@ -62,7 +65,12 @@ def _find_warnings(tables: EgressTables, policy: EgressPolicy) -> Iterator[str]:
         elif count > MAX_GROUP_NODES:
             yield f"{count:,} nodes match {selector!r}; only the first {MAX_GROUP_NODES} by name are gateways"
         yield ""
+    yield from describe_filtered_labels(policy)
+
+
+def describe_filtered_labels(policy: EgressPolicy) -> Iterator[str]:
+    """Yield a warning if a policy selects pods by a label that identities lack."""
     terms = (term for each in policy.selectors if each.pods for term in LabelSelector.parse(each.pods).terms)
     labels = frozenset(Label(DEFAULT_SOURCE, term.key, "") for term in terms)
-    if dropped := labels - read_label_filter(()).identity_labels(labels):
+    if dropped := labels - _FILTER.identity_labels(labels):
         yield f"spec.selectors uses the label {min(dropped).key}, which identities do not include by default"

@@ -38,6 +38,10 @@ def test_policy_that_needs_unknown_node_labels_gives_no_group():
     assert [each.group for each in select([zonal, policy()], WEB, None, "shop/web")] == [policy().groups[0], None]
 
 
+def test_pod_without_labels_yet_gets_every_policy_and_no_group():
+    assert select([policy()], ["reserved:init"], {}, "") == (Selection(policy(), None),)
+
+
 def test_new_group_takes_a_share_of_the_pods_and_moves_no_others():
     two, three = (policy(egressGateways=[entry(f"192.0.2.{n + 1}") for n in range(count)]) for count in (2, 3))
     moved = [pod for pod in map(str, range(300)) if choose_group(two, pod) != choose_group(three, pod)]
