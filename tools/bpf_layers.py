@@ -33,6 +33,7 @@ LAYERS: Final = (
     "lib/dns",
     "lib/policy",
     "lib/host",
+    "lib/egress_nat",
     "lib/fast",
     "lib/pipeline",
 )

@@ -80,7 +80,7 @@ def kernel_version() -> str:
 def measure(file: Path | None = None) -> dict[Row, Complexity]:
     """Load an object, or else the TC objects; return each program's cost. Raises LoadFailed."""
     if file is None:
-        return measure(OBJECTS_DIR / "host.o") | measure(OBJECTS_DIR / "cilia.o")
+        return measure(OBJECTS_DIR / "egress.o") | measure(OBJECTS_DIR / "host.o") | measure(OBJECTS_DIR / "cilia.o")
     kernel = kernel_version()
     with load(file, LoadOptions(variables=VARIABLES)) as loaded:
         return {Row(kernel, name): Complexity(*program.info()[1:]) for name, program in sorted(loaded.programs.items())}

@@ -197,6 +197,23 @@ class EgressFrame(IntEnum):
     PROBE = 3
     ANSWER = 4
     COPY = 5
+    SYNC = 6
+
+
+class EgressNatLimit(IntEnum):
+    """``enum egress_nat_limit``."""
+
+    PEERS = 7
+    BATCH = 64
+
+
+class EgressNatState(IntEnum):
+    """``enum egress_nat_state``."""
+
+    OPEN = 1
+    POD_FIN = 2
+    SERVER_FIN = 4
+    RESET = 8
 
 
 class EgressWire(IntEnum):
@@ -204,6 +221,7 @@ class EgressWire(IntEnum):
 
     VNI = 254
     ETHERTYPE = 34997
+    SYNC_ETHERTYPE = 34998
     LOCAL_INDEX = 49439
     MAGIC = 40200050
 

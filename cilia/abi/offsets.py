@@ -239,12 +239,59 @@ class DnsUseOffset(IntEnum):
     SERVER = 16
 
 
+class EgressExitOffset(IntEnum):
+    """Members of ``struct egress_exit``."""
+
+    ADDRESS = 0
+    IFINDEX = 16
+    IS_BOUND = 20
+    IS_READY = 21
+
+
 class EgressHeaderOffset(IntEnum):
     """Members of ``struct egress_header``."""
 
     MAGIC = 0
     KIND = 4
     GROUP = 8
+
+
+class EgressMappingOffset(IntEnum):
+    """Members of ``struct egress_mapping``."""
+
+    POD = 0
+    NODE = 16
+    GROUP = 20
+    SEEN = 24
+    COPIED = 28
+    ACKNOWLEDGED = 32
+    POD_PORT = 36
+    STATE = 38
+    IS_RESERVED = 39
+
+
+class EgressNatGroupOffset(IntEnum):
+    """Members of ``struct egress_nat_group``."""
+
+    IPV4 = 0
+    IPV6 = 24
+    PEERS = 48
+    FIRST_PORT = 76
+    PORTS = 78
+    FIRST_OWN_PORT = 80
+    OWN_PORTS = 82
+
+
+class EgressNatLimitsOffset(IntEnum):
+    """Members of ``struct egress_nat_limits``."""
+
+    TCP_SECONDS = 0
+    TCP_AMPLE_SECONDS = 4
+    SYN_SECONDS = 8
+    CLOSING_SECONDS = 12
+    OTHER_SECONDS = 16
+    CROWDED_SECONDS = 20
+    MAPPINGS = 24
 
 
 class EgressProbeOffset(IntEnum):
@@ -254,6 +301,14 @@ class EgressProbeOffset(IntEnum):
     NODE = 8
     IPV4 = 12
     IPV6 = 16
+
+
+class EgressShortageOffset(IntEnum):
+    """Members of ``struct egress_shortage``."""
+
+    GROUP = 0
+    SEEN = 4
+    DROPS = 8
 
 
 class EndpointOffset(IntEnum):

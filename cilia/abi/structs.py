@@ -1723,6 +1723,37 @@ class DnsUse(NamedTuple):
 DNS_USE: Final = Codec("struct dns_use", 48, DnsUse.pack, DnsUse.unpack)
 
 
+EGRESS_EXIT_FORMAT = Struct("=16sIBB2x")
+
+
+class EgressExit(NamedTuple):
+    """``struct egress_exit``, 24 bytes."""
+
+    address: bytes  # struct address
+    ifindex: int  # __u32
+    is_bound: int  # __u8
+    is_ready: int  # __u8
+
+    def pack(self) -> bytes:
+        return EGRESS_EXIT_FORMAT.pack(exact(self.address, 16), self.ifindex, self.is_bound, self.is_ready)
+
+    @classmethod
+    def of(cls, v: tuple[Any, ...]) -> Self:
+        """Build from the values of the flat format."""
+        return tuple.__new__(cls, [v[0], v[1], v[2], v[3]])
+
+    @classmethod
+    def unpack(cls, data: Buffer) -> Self:
+        return cls.of(EGRESS_EXIT_FORMAT.unpack(data))
+
+    @classmethod
+    def unpack_each(cls, data: Buffer) -> Iterator[Self]:
+        return map(cls.of, EGRESS_EXIT_FORMAT.iter_unpack(data))
+
+
+EGRESS_EXIT: Final = Codec("struct egress_exit", 24, EgressExit.pack, EgressExit.unpack)
+
+
 EGRESS_HEADER_FORMAT = Struct("=IB3xI")
 
 
@@ -1751,6 +1782,153 @@ class EgressHeader(NamedTuple):
 
 
 EGRESS_HEADER: Final = Codec("struct egress_header", 12, EgressHeader.pack, EgressHeader.unpack)
+
+
+EGRESS_MAPPING_FORMAT = Struct("=16sIIIIIHBB")
+
+
+class EgressMapping(NamedTuple):
+    """``struct egress_mapping``, 40 bytes."""
+
+    pod: bytes  # struct address
+    node: int  # __be32
+    group: int  # __u32
+    seen: int  # __u32
+    copied: int  # __u32
+    acknowledged: int  # __be32
+    pod_port: int  # __be16
+    state: int  # __u8
+    is_reserved: int  # __u8
+
+    def pack(self) -> bytes:
+        return EGRESS_MAPPING_FORMAT.pack(
+            exact(self.pod, 16),
+            htonl(self.node),
+            self.group,
+            self.seen,
+            self.copied,
+            htonl(self.acknowledged),
+            htons(self.pod_port),
+            self.state,
+            self.is_reserved,
+        )
+
+    @classmethod
+    def of(cls, v: tuple[Any, ...]) -> Self:
+        """Build from the values of the flat format."""
+        return tuple.__new__(cls, [v[0], ntohl(v[1]), v[2], v[3], v[4], ntohl(v[5]), ntohs(v[6]), v[7], v[8]])
+
+    @classmethod
+    def unpack(cls, data: Buffer) -> Self:
+        return cls.of(EGRESS_MAPPING_FORMAT.unpack(data))
+
+    @classmethod
+    def unpack_each(cls, data: Buffer) -> Iterator[Self]:
+        return map(cls.of, EGRESS_MAPPING_FORMAT.iter_unpack(data))
+
+
+EGRESS_MAPPING: Final = Codec("struct egress_mapping", 40, EgressMapping.pack, EgressMapping.unpack)
+
+
+EGRESS_NAT_GROUP_FORMAT = Struct("=16sIBB2x16sIBB2x28sHHHH")
+
+
+class EgressNatGroup(NamedTuple):
+    """``struct egress_nat_group``, 84 bytes."""
+
+    ipv4: EgressExit  # struct egress_exit
+    ipv6: EgressExit  # struct egress_exit
+    peers: bytes  # __u8[28]
+    first_port: int  # __u16
+    ports: int  # __u16
+    first_own_port: int  # __u16
+    own_ports: int  # __u16
+
+    def pack(self) -> bytes:
+        return EGRESS_NAT_GROUP_FORMAT.pack(
+            exact(self.ipv4.address, 16),
+            self.ipv4.ifindex,
+            self.ipv4.is_bound,
+            self.ipv4.is_ready,
+            exact(self.ipv6.address, 16),
+            self.ipv6.ifindex,
+            self.ipv6.is_bound,
+            self.ipv6.is_ready,
+            exact(self.peers, 28),
+            self.first_port,
+            self.ports,
+            self.first_own_port,
+            self.own_ports,
+        )
+
+    @classmethod
+    def of(cls, v: tuple[Any, ...]) -> Self:
+        """Build from the values of the flat format."""
+        return tuple.__new__(
+            cls,
+            [
+                tuple.__new__(EgressExit, [v[0], v[1], v[2], v[3]]),
+                tuple.__new__(EgressExit, [v[4], v[5], v[6], v[7]]),
+                v[8],
+                v[9],
+                v[10],
+                v[11],
+                v[12],
+            ],
+        )
+
+    @classmethod
+    def unpack(cls, data: Buffer) -> Self:
+        return cls.of(EGRESS_NAT_GROUP_FORMAT.unpack(data))
+
+    @classmethod
+    def unpack_each(cls, data: Buffer) -> Iterator[Self]:
+        return map(cls.of, EGRESS_NAT_GROUP_FORMAT.iter_unpack(data))
+
+
+EGRESS_NAT_GROUP: Final = Codec("struct egress_nat_group", 84, EgressNatGroup.pack, EgressNatGroup.unpack)
+
+
+EGRESS_NAT_LIMITS_FORMAT = Struct("=IIIIIII")
+
+
+class EgressNatLimits(NamedTuple):
+    """``struct egress_nat_limits``, 28 bytes."""
+
+    tcp_seconds: int  # __u32
+    tcp_ample_seconds: int  # __u32
+    syn_seconds: int  # __u32
+    closing_seconds: int  # __u32
+    other_seconds: int  # __u32
+    crowded_seconds: int  # __u32
+    mappings: int  # __u32
+
+    def pack(self) -> bytes:
+        return EGRESS_NAT_LIMITS_FORMAT.pack(
+            self.tcp_seconds,
+            self.tcp_ample_seconds,
+            self.syn_seconds,
+            self.closing_seconds,
+            self.other_seconds,
+            self.crowded_seconds,
+            self.mappings,
+        )
+
+    @classmethod
+    def of(cls, v: tuple[Any, ...]) -> Self:
+        """Build from the values of the flat format."""
+        return tuple.__new__(cls, [v[0], v[1], v[2], v[3], v[4], v[5], v[6]])
+
+    @classmethod
+    def unpack(cls, data: Buffer) -> Self:
+        return cls.of(EGRESS_NAT_LIMITS_FORMAT.unpack(data))
+
+    @classmethod
+    def unpack_each(cls, data: Buffer) -> Iterator[Self]:
+        return map(cls.of, EGRESS_NAT_LIMITS_FORMAT.iter_unpack(data))
+
+
+EGRESS_NAT_LIMITS: Final = Codec("struct egress_nat_limits", 28, EgressNatLimits.pack, EgressNatLimits.unpack)
 
 
 EGRESS_PROBE_FORMAT = Struct("=8s4s4s16s")
@@ -1784,6 +1962,36 @@ class EgressProbe(NamedTuple):
 
 
 EGRESS_PROBE: Final = Codec("struct egress_probe", 32, EgressProbe.pack, EgressProbe.unpack)
+
+
+EGRESS_SHORTAGE_FORMAT = Struct("=III")
+
+
+class EgressShortage(NamedTuple):
+    """``struct egress_shortage``, 12 bytes."""
+
+    group: int  # __u32
+    seen: int  # __u32
+    drops: int  # __u32
+
+    def pack(self) -> bytes:
+        return EGRESS_SHORTAGE_FORMAT.pack(self.group, self.seen, self.drops)
+
+    @classmethod
+    def of(cls, v: tuple[Any, ...]) -> Self:
+        """Build from the values of the flat format."""
+        return tuple.__new__(cls, [v[0], v[1], v[2]])
+
+    @classmethod
+    def unpack(cls, data: Buffer) -> Self:
+        return cls.of(EGRESS_SHORTAGE_FORMAT.unpack(data))
+
+    @classmethod
+    def unpack_each(cls, data: Buffer) -> Iterator[Self]:
+        return map(cls.of, EGRESS_SHORTAGE_FORMAT.iter_unpack(data))
+
+
+EGRESS_SHORTAGE: Final = Codec("struct egress_shortage", 12, EgressShortage.pack, EgressShortage.unpack)
 
 
 ENDPOINT_FORMAT = Struct("=IIHH6sB1x")

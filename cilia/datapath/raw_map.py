@@ -191,6 +191,24 @@ class RawMap(Descriptor):
                 return
             after = ffi.new("char[]", bytes(ffi.buffer(cursor)))
 
+    def read_buckets(self, first: int, limit: int) -> tuple[bytearray, bytearray, int | None]:
+        """Read whole buckets of a hash map, with at most ``limit`` elements in all.
+
+        Returns:
+            The keys, the values, and the next bucket, which is None at the end.
+
+        Raises:
+            MapError: ENOSPC if the first bucket alone has more elements.
+        """
+        keys, values = bytearray(limit * self.key_bytes), bytearray(limit * self.element_bytes)
+        cursor, size = ffi.new("uint32_t *", first), ffi.new("uint32_t *", limit)
+        result = lib.cilia_lookup_batch(
+            self.fileno(), cursor, cursor, ffi.from_buffer(keys), ffi.from_buffer(values), size
+        )
+        if result < 0 and result != -errno.ENOENT:
+            raise MapError(self.name, "read", -result)
+        return keys[: size[0] * self.key_bytes], values[: size[0] * self.element_bytes], None if result else cursor[0]
+
 
 def _call_batch(count: int, call: Any) -> tuple[int, int]:
     """Make a batched call. Return the number of processed elements, and the errno or 0.

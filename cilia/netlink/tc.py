@@ -44,6 +44,8 @@ HANDLE: Final = 0xC111A
 """Handle of Cilia's filters. It is distinctive, so that other filters are not replaced."""
 HOST_HANDLE: Final = HANDLE + 1
 """Handle of the host firewall's filters."""
+EGRESS_HANDLE: Final = HANDLE + 2
+"""Handle of the egress gateway's filters, which have the priority of the main filters."""
 
 
 class Filter(NamedTuple):
@@ -125,13 +127,13 @@ class TrafficControl:
         """
         self._replace_filter(_tcmsg(TCM_IFINDEX_MAGIC_BLOCK, HANDLE, block, INFO), program_fd, name)
 
-    def replace_filter(self, ifindex: int, side: Side, program_fd: int, name: str) -> None:
+    def replace_filter(self, ifindex: int, side: Side, program_fd: int, name: str, handle: int = HANDLE) -> None:
         """Set the direct-action program on one hook of a device that has no shared block."""
-        self._replace_filter(_tcmsg(ifindex, HANDLE, side, INFO), program_fd, name)
+        self._replace_filter(_tcmsg(ifindex, handle, side, INFO), program_fd, name)
 
-    def delete_filter(self, ifindex: int, side: Side) -> None:
+    def delete_filter(self, ifindex: int, side: Side, handle: int = HANDLE) -> None:
         """Delete Cilia's filter from one hook of a device, if it exists. Other filters stay."""
-        self._delete_filter(_tcmsg(ifindex, HANDLE, side, INFO))
+        self._delete_filter(_tcmsg(ifindex, handle, side, INFO))
 
     def replace_host_filter(self, ifindex: int, parent: int, side: Side, program_fd: int, name: str) -> None:
         """Set the host firewall's program. :meth:`list_filters` explains the first arguments."""

@@ -151,7 +151,7 @@ async def open_subsystems(
         add(feature)
     published = {"pods": endpoints.is_published, "addresses": host.is_published}
     add(_open_host_firewall(config, kernel, node, added, published))
-    _open_egress(config, bus, add)
+    _open_egress(config, kernel, bus, conntrack, add)
     add(EnrolmentSubsystem(config))
     add(open_names(config, node, lb, endpoints))
     add(MultihomingSubsystem(pods, endpoints.lifecycle.record_interface, kernel.links.run))
@@ -202,13 +202,18 @@ def _open_host_firewall(
     return firewall
 
 
-def _open_egress(config: Config, bus: Bus, add: Callable[[Subsystem], object]) -> None:
+def _open_egress(
+    config: Config, kernel: Kernel, bus: Bus, conntrack: ConntrackSubsystem, add: Callable[[Subsystem], object]
+) -> None:
     """Open the egress gateway's subsystems. They are imported only if the feature is on."""
     if not config.egress_gateway:
         return
+    from services.agent.egress.gateway.subsystem import EgressGateway
     from services.agent.egress.policies import EgressPolicies
 
-    add(EgressPolicies(bus, config.node, config.state_directory))
+    policies = EgressPolicies(bus, config.node, config.state_directory)
+    add(policies)
+    add(EgressGateway(config, kernel, policies, conntrack.gc))
 
 
 def _open_hubble(config: Config, flows: FlowSubsystem, events: EventSubsystem) -> Iterator[Subsystem]:

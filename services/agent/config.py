@@ -265,6 +265,10 @@ class Config(Struct, frozen=True, kw_only=True):
     """Enforce CiliumEgressGatewayPolicies. It must be equal in all agents and in the loadbalancer
     component.
     """
+    egress_gateway_ports: tuple[int, ...] = ()
+    """First and last source port of an egress gateway. If empty, a floating address uses 1024 to
+    65535, and an address of the node uses the ports of masquerading.
+    """
     host_firewall: bool = False
     """Enforce the policies that select this node with ``nodeSelector``. It must be equal in all
     agents and in the policy component.
@@ -350,6 +354,12 @@ class Config(Struct, frozen=True, kw_only=True):
         if not self.versions:
             refuse("pool", self.pool, "pods need a pool: set pool, pool6 or both")
         self._check_host_firewall()
+        self._check_egress_ports()
+
+    def _check_egress_ports(self) -> None:
+        ports = self.egress_gateway_ports
+        if ports and not (len(ports) == 2 and 1024 <= ports[0] <= ports[1] <= 65_535):
+            refuse("egress_gateway_ports", ",".join(map(str, ports)), "must be a first and a last port, 1024 to 65535")
 
     def _check_host_firewall(self) -> None:
         for name in ("host_admin_networks", "host_join_networks"):

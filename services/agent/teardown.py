@@ -31,6 +31,7 @@ from cilia.proxy.runner_files import replicas_directory
 from services.agent.config import Config
 from services.agent.datapath.loader.attachments import drop_all_links, drop_filters
 from services.agent.datapath.loader.devices import HOST, VXLAN
+from services.agent.datapath.loader.egress_hooks import drop_egress_hooks
 from services.agent.datapath.loader.encryption import PLAN_FILE
 from services.agent.datapath.loader.host_hooks import OFF_FILE, drop_host_hooks
 from services.agent.datapath.loader.socket_hooks import OWN_MAPS
@@ -112,6 +113,7 @@ def _tear_down(config: Config) -> None:
     drop_all_links(Path(config.pin_directory))
     with TrafficControl() as control:
         drop_host_hooks(Path(config.pin_directory), control)
+        drop_egress_hooks(Path(config.pin_directory), control)
         drop_filters(control)
     _remove_routes()
     _remove_devices(HEALTH_DEVICE, *DEVICES)

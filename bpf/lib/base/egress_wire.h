@@ -16,7 +16,8 @@
 
 enum egress_wire {
 	EGRESS_WIRE_VNI = 254,
-	EGRESS_WIRE_ETHERTYPE = 0x88b5,   /* of frames without an IP packet; IEEE 802, local use */
+	EGRESS_WIRE_ETHERTYPE = 0x88b5, /* of frames without an IP packet; IEEE 802, local use */
+	EGRESS_WIRE_SYNC_ETHERTYPE = 0x88b6,
 	EGRESS_WIRE_LOCAL_INDEX = 0xc11f, /* tc_index of a frame that a node sends to itself */
 	EGRESS_WIRE_MAGIC = 0x02656772,   /* 02, then "egr" in ASCII */
 };
@@ -28,6 +29,7 @@ enum egress_frame {
 	EGRESS_FRAME_PROBE = 3,  /* to a gateway: struct egress_probe */
 	EGRESS_FRAME_ANSWER = 4, /* from a gateway that can serve the group: the completed probe */
 	EGRESS_FRAME_COPY = 5,   /* between gateways: a NAT mapping */
+	EGRESS_FRAME_SYNC = 6,   /* between the agents of gateways: a page of mappings */
 };
 
 /* The two MAC addresses of a frame. Its EtherType follows. */

@@ -21,6 +21,7 @@ from services.agent.datapath.loader.attachments import drop_stale_links
 from services.agent.datapath.loader.datapath import disabled_protections
 from services.agent.datapath.loader.devices import NET, NodeDevices, ensure_devices
 from services.agent.datapath.loader.drift import ProgramDrift
+from services.agent.datapath.loader.egress_hooks import EgressHooks
 from services.agent.datapath.loader.encryption import DatapathEncryption, read_plan
 from services.agent.datapath.loader.host_hooks import HostHooks
 from services.agent.datapath.loader.host_watch import HostWatch
@@ -116,6 +117,15 @@ class Kernel(Subsystem):
     async def repair_host_hooks(self) -> None:
         """Attach the host firewall to new devices, if it is in use."""
         await self.links.run(self._programs.repair_host_hooks)
+
+    @property
+    def egress_hooks(self) -> EgressHooks:
+        """The egress gateway's programs. Only the thread ``links`` may use their objects."""
+        return self._programs.egress_hooks
+
+    async def set_egress_hooks(self, *, is_wanted: bool) -> None:
+        """Attach or detach the egress gateway's programs."""
+        await self.links.run(self._programs.set_egress_hooks, is_wanted=is_wanted)
 
     async def socket_peers(self) -> set[bytes]:
         """Return the addresses that the node's own sockets are connected to."""

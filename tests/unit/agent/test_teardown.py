@@ -85,6 +85,7 @@ class Node:
         monkeypatch.setattr(module, "remove_encryption", lambda _: self.dropped.append("encryption"))
         monkeypatch.setattr(module, "drop_filters", lambda _: self.dropped.append("filters"))
         monkeypatch.setattr(module, "drop_host_hooks", lambda *_: None)
+        monkeypatch.setattr(module, "drop_egress_hooks", lambda *_: None)
 
     def fill(self) -> None:
         files = PodRecords(self.state / "endpoints")

@@ -13,7 +13,7 @@ from pathlib import Path
 from typing import Final
 
 from cilia.datapath.errors import KernelError, NotPinned
-from cilia.datapath.links import BEFORE_ALL, AttachType, Link, ensure_attached
+from cilia.datapath.links import BEFORE_ALL, AttachType, Link, LinkInfo, ensure_attached
 from cilia.datapath.objects import LoadedObject
 from cilia.netlink.rtnetlink import RtNetlink
 from cilia.netlink.tc import Side, TrafficControl
@@ -28,6 +28,8 @@ LINK: Final = "link_"
 """Prefix of the names of links' pins."""
 HOST_LINK: Final = f"{LINK}host_"
 """Prefix of the host firewall's links, which :mod:`.host_hooks` manages."""
+EGRESS_LINK: Final = f"{LINK}egress_"
+"""Prefix of the egress gateway's links, which :mod:`.egress_hooks` manages."""
 SOCKET_LINKS, XDP_LINKS = "links_sockets", "links_xdp"
 """Subdirectories of the pin directory for the links of the socket and XDP programs."""
 NO_TCX: Final = (errno.EINVAL, errno.EOPNOTSUPP)
@@ -96,7 +98,8 @@ def attach_all(objects: LoadedObject, pins: Path, points: Sequence[AttachPoint],
         except OSError as error:
             if error.errno != errno.ENODEV:
                 raise
-    drop_links(pins, {point.pin for point in points} | {pin.name for pin in pins.glob(f"{HOST_LINK}*")})
+    others = {pin.name for prefix in (HOST_LINK, EGRESS_LINK) for pin in pins.glob(f"{prefix}*")}
+    drop_links(pins, {point.pin for point in points} | others)
     if with_filters:
         log.info("this kernel has no TCX; attaching to the node's devices with clsact filters")
         drop_filters(control, {(point.ifindex, point.side) for point in with_filters})
@@ -173,12 +176,18 @@ def sides_without_filter(devices: dict[int, str], wanted: Iterable[tuple[int, Si
 
 def attached_program(pins: Path, point: AttachPoint) -> int:
     """Return the program that a pinned link holds at an attach point; 0: none."""
+    link = read_link(pins, point)
+    return link.program_id if link else 0
+
+
+def read_link(pins: Path, point: AttachPoint) -> LinkInfo | None:
+    """Return the pinned link of an attach point, if it is still attached."""
     try:
         with Link.open_pinned(pins / point.pin) as link:
             info = link.info()
     except NotPinned:
-        return 0
-    return info.program_id if info.ifindex == point.ifindex else 0
+        return None
+    return info if info.ifindex == point.ifindex else None
 
 
 def _attach_link(objects: LoadedObject, pins: Path, point: AttachPoint) -> bool:

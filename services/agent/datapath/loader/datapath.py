@@ -30,6 +30,7 @@ from services.agent.security.dns.settings import DnsDenial
 
 BPF_OBJECT: Final = OBJECTS_DIR / "cilia.o"
 HOST_OBJECT: Final = "host.o"
+EGRESS_OBJECT: Final = "egress.o"
 DENIAL_RCODES: Final = {DnsDenial.NXDOMAIN: 3, DnsDenial.REFUSED: 5}
 PODS_SHARING_NAT: Final = 8
 """Minimum number of pods needed to fill the NAT map. It caps each pod's quota."""
@@ -59,7 +60,8 @@ def install_datapath(config: Config, devices: NodeDevices, attach: Callable[[Loa
             ports.set_range(*masquerade_ports(*ephemeral_ports()))
         migration.commit()
         attach(objects)
-        migration.finish(read_map_names(OBJECTS_DIR / HOST_OBJECT) if config.host_firewall else ())
+        others = [HOST_OBJECT] * config.host_firewall + [EGRESS_OBJECT] * config.egress_gateway
+        migration.finish({name for each in others for name in read_map_names(OBJECTS_DIR / each)})
     except BaseException:
         objects.close()
         raise
@@ -83,14 +85,18 @@ def load_auxiliary(config: Config, devices: NodeDevices, name: str) -> LoadedObj
     Raises:
         LoadFailed, MapMismatch: The kernel refused a program, or a pinned map has another layout.
     """
+    return load(OBJECTS_DIR / name, auxiliary_options(config, devices, name))
+
+
+def auxiliary_options(config: Config, devices: NodeDevices, name: str) -> LoadOptions:
+    """Return those of the data plane's variables and map sizes that another object has too."""
     file, common = OBJECTS_DIR / name, _load_options(config, devices)
     values = {**common.variables, "node_netns": own_netns_cookie()}
-    options = LoadOptions(
+    return LoadOptions(
         variables={each: values[each] for each in values.keys() & read_variables(file)},
         max_entries={each: common.max_entries[each] for each in common.max_entries.keys() & read_map_names(file)},
         pin_directory=common.pin_directory,
     )
-    return load(file, options)
 
 
 def _load_options(config: Config, devices: NodeDevices) -> LoadOptions:

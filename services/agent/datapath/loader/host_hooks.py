@@ -14,14 +14,14 @@ from typing import Final
 
 from cilia.abi import maps
 from cilia.datapath.descriptor import Descriptor
-from cilia.datapath.errors import DatapathError, MapMismatch, NotPinned
-from cilia.datapath.links import BEFORE_ALL, AttachType, Link, LinkInfo
+from cilia.datapath.errors import DatapathError, MapMismatch
+from cilia.datapath.links import BEFORE_ALL, AttachType, Link
 from cilia.datapath.objects import OBJECTS_DIR, LoadedObject, read_map_names
 from cilia.datapath.programs import Program
 from cilia.netlink.rtnetlink import RtNetlink
 from cilia.netlink.tc import TCM_IFINDEX_MAGIC_BLOCK, Filter, Side, TcBlocks, TrafficControl
 from services.agent.config import Config
-from services.agent.datapath.loader.attachments import HOST_LINK, AttachPoint, attach_points, drop_link
+from services.agent.datapath.loader.attachments import HOST_LINK, AttachPoint, attach_points, drop_link, read_link
 from services.agent.datapath.loader.datapath import HOST_OBJECT, load_auxiliary
 from services.agent.datapath.loader.devices import NET, NodeDevices
 from services.agent.datapath.loader.host_lookup import HOST_LOOKUP, LOOKUP_PIN, ensure_lookup
@@ -180,7 +180,7 @@ class HostHooks:
         self._attached = set(points)
 
     def _ensure_link(self, point: AttachPoint, program: Program, beside: AttachPoint | None) -> bool:
-        own, main, pin = self._read_link(point), beside and self._read_link(beside), self._pins / point.pin
+        own, main, pin = read_link(self._pins, point), beside and read_link(self._pins, beside), self._pins / point.pin
         # A link with a higher ID is newer, and was attached before all others.
         if own and not (main and point.side is Side.EGRESS and main.id > own.id):
             if own.program_id != program.id:
@@ -197,14 +197,6 @@ class HostHooks:
         with link:
             link.pin(pin)
         return True
-
-    def _read_link(self, point: AttachPoint) -> LinkInfo | None:
-        try:
-            with Link.open_pinned(self._pins / point.pin) as link:
-                info = link.info()
-        except NotPinned:
-            return None
-        return info if info.ifindex == point.ifindex else None
 
     def _ensure_filter(self, control: TrafficControl, point: AttachPoint, program: Program) -> bool:
         block = self._blocks.ingress if point.side is Side.INGRESS else self._blocks.egress

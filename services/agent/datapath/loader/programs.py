@@ -29,6 +29,7 @@ from services.agent.datapath.loader.auxiliary import AuxiliaryBpfObject
 from services.agent.datapath.loader.datapath import install_datapath, load_datapath, needs_reload
 from services.agent.datapath.loader.device_map import updating_devices
 from services.agent.datapath.loader.devices import NodeDevices
+from services.agent.datapath.loader.egress_hooks import EgressHooks
 from services.agent.datapath.loader.host_hooks import HostHooks
 from services.agent.datapath.loader.socket_hooks import SocketHooks
 from services.agent.datapath.loader.xdp_hooks import XdpHooks
@@ -55,6 +56,7 @@ class Programs:
         self._sockets, self._xdp = SocketHooks(config, devices), XdpHooks(config, devices)
         self.companions: Sequence[AuxiliaryBpfObject] = (self._sockets, self._xdp)
         self.host_hooks = HostHooks(self._pins, blocks)
+        self.egress_hooks = EgressHooks(self._pins)
 
     def install(self) -> LoadedObject:
         """Load the programs with the pinned maps, and attach them in place of the previous ones.
@@ -66,7 +68,9 @@ class Programs:
         objects = install_datapath(self._config, self._devices, self._switch_programs)
         self._maps = objects.maps
         self.host_hooks.adopt(self._config, objects)
+        self.egress_hooks.adopt(self._config, objects)
         self.repair_host_hooks()
+        self._repair_egress_hooks()
         for companion in self.companions:
             companion.install(self._config)
         return objects
@@ -91,6 +95,20 @@ class Programs:
         self._pin_maps()
         return self.host_hooks.repair(self._config, self._devices, has_links=self._has_links)
 
+    def set_egress_hooks(self, *, is_wanted: bool) -> None:
+        """Attach or detach the egress gateway. A failure to attach is in ``egress_hooks.error``."""
+        if is_wanted:
+            self.egress_hooks.is_wanted = True
+            self._repair_egress_hooks()
+        elif self.egress_hooks.is_wanted:
+            self.egress_hooks.detach()
+
+    def _repair_egress_hooks(self) -> list[str]:
+        if not self.egress_hooks.is_wanted:
+            return []
+        self._pin_maps()
+        return self.egress_hooks.repair(self._config, self._devices, has_links=self._has_links)
+
     def reconfigure(self, config: Config) -> None:
         """Reload the programs with new settings, keeping the maps.
 
@@ -101,6 +119,7 @@ class Programs:
         self._xdp.install(config)
         self._config = config
         self.repair_host_hooks()
+        self._repair_egress_hooks()
 
     def set_devices(self, devices: NodeDevices) -> None:
         """Attach to the host's current devices, and detach from the others.
@@ -120,11 +139,13 @@ class Programs:
             self._devices, self._points = before
             raise
         self.repair_host_hooks()
+        self._repair_egress_hooks()
         self._xdp.set_devices(devices, reloads=reloads)
 
     def close(self) -> None:
         """Close the programs that were loaded after the start; they stay attached."""
         self.host_hooks.close()
+        self.egress_hooks.close()
         if self._reloaded is not None:
             self._reloaded.close()
 
@@ -146,7 +167,8 @@ class Programs:
         if missing and self._attached:
             self._attach(self._attached)
         detached = [fault for companion in self.companions for fault in companion.repair()]
-        return [*unbound, *foreign, *missing, *unpinned, *detached, *self.repair_host_hooks()]
+        detached += self.repair_host_hooks() + self._repair_egress_hooks()
+        return [*unbound, *foreign, *missing, *unpinned, *detached]
 
     def _switch_programs(self, objects: LoadedObject) -> None:
         if objects.remade:
@@ -167,7 +189,7 @@ class Programs:
 
     def _pin_maps(self) -> list[str]:
         """Restore the missing pins of the current maps, and describe them."""
-        maps = {**self._sockets.maps, **self.host_hooks.loaded_maps, **self._maps}
+        maps = {**self._sockets.maps, **self.host_hooks.loaded_maps, **self.egress_hooks.loaded_maps, **self._maps}
         unpinned = [name for name in maps if not (self._pins / name).exists()]
         for name in unpinned:
             self._pins.mkdir(parents=True, exist_ok=True)

@@ -54,15 +54,18 @@ class NatHealth:
         self.problems, self._found, self._drops = sorted(found & self._found), found, drops
 
 
+def read_default_route(netlink: RtNetlink, version: int) -> Mapping[int, bytes]:
+    """Return the attributes of an IP version's default route. Raises OSError if there is none."""
+    request = RTMSG.pack(FAMILIES[version], 8 * len(_UNROUTED[version]), *[0] * 7)
+    return attributes(netlink.get(RTM_GETROUTE, request + attribute(RTA_DST, _UNROUTED[version]))[RTMSG.size :])
+
+
 def check_default_routes(versions: Iterable[int]) -> dict[int, str]:
     """Return each IP version that has a default route, with its problem or an empty string."""
     found = {}
     for version in versions:
-        request = RTMSG.pack(FAMILIES[version], 8 * len(_UNROUTED[version]), *[0] * 7)
         with suppress(OSError), RtNetlink() as netlink:
-            route = attributes(
-                netlink.get(RTM_GETROUTE, request + attribute(RTA_DST, _UNROUTED[version]))[RTMSG.size :]
-            )
+            route = read_default_route(netlink, version)
             found[version], device = "", int.from_bytes(route.get(RTA_OIF, b""), sys.byteorder)
             if (gateway := route.get(RTA_GATEWAY)) and is_unresolved(netlink, device, gateway, CHECK_SECONDS):
                 found[version] = f"the default gateway {ip_address(gateway)} does not answer on {device_name(device)}"

@@ -1,0 +1,58 @@
+"""Reads the facts about the host from which a gateway chooses its addresses and devices."""
+
+import sys
+from collections.abc import Mapping, Sequence, Set
+from contextlib import suppress
+from dataclasses import dataclass
+
+from cilia.netlink.rtnetlink import RtNetlink
+from services.agent.datapath.loader.devices import NodeDevices
+from services.agent.datapath.loader.egress_hooks import ethernet_uplinks
+from services.agent.datapath.loader.nat_ports import ephemeral_ports, masquerade_ports
+from services.agent.datapath.netlink.addresses import DeviceAddress, read_addresses
+from services.agent.datapath.netlink.queries import read_carrier, read_links
+from services.agent.network.nat.health import read_default_route
+from services.agent.network.routes.table import RTA_OIF
+
+
+@dataclass(frozen=True, slots=True)
+class Host:
+    """The host's network. Devices are given by index."""
+
+    names: Mapping[int, str]
+    addresses: Sequence[DeviceAddress]
+    """The usable global addresses, in the kernel's order."""
+    carriers: Mapping[int, bool]
+    """Whether each Ethernet uplink has carrier."""
+    holders: Set[int]
+    """Loopback and dummy devices, which hold addresses but carry no traffic."""
+    default_devices: Mapping[int, int]
+    """The device of the default route, by IP version."""
+    main_uplink: int
+    nat_ports: tuple[int, int]
+
+
+def read_host(devices: NodeDevices) -> Host:
+    """Read the host's network. It blocks on RTNL, and raises OSError."""
+    defaults, carriers = {}, {}
+    with RtNetlink() as netlink:
+        links = read_links(netlink)
+        addresses = [each for each in read_addresses(netlink) if each.is_global and not each.is_duplicate]
+        for version in (4, 6):
+            with suppress(OSError):
+                defaults[version] = int.from_bytes(
+                    read_default_route(netlink, version).get(RTA_OIF, b""), sys.byteorder
+                )
+    for index in ethernet_uplinks(devices):
+        with suppress(OSError):  # the device has just been deleted
+            carriers[index] = read_carrier(index).is_up
+    holders = {index for index, link in links.items() if link.kind == "dummy" or link.name == "lo"}
+    return Host(
+        names={index: link.name for index, link in links.items()},
+        addresses=addresses,
+        carriers={index: is_up for index, is_up in carriers.items() if index not in holders},
+        holders=holders,
+        default_devices=defaults,
+        main_uplink=next(iter(devices.uplinks), 0),
+        nat_ports=masquerade_ports(*ephemeral_ports()),
+    )
