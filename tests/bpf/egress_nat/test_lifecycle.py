@@ -69,7 +69,7 @@ class FakeKernel:
         await self.run(self._gateway.repair if is_wanted else self.egress_hooks.detach)
 
 
-async def test_subsystem_follows_the_carrier_and_leaves_nothing_after_the_last_policy(private_gateway, pins):
+async def test_subsystem_follows_carrier_and_routes_and_leaves_nothing_after_the_last_policy(private_gateway, pins):
     gateway, kernel = private_gateway, FakeKernel(private_gateway)
     policy = EgressPolicy("partner", destinations=("0.0.0.0/0",), groups=(replace(OWN, interface="eth1"),))
     policies = SimpleNamespace(changed=Signal(), reporting=Signal(), is_known=True, policies={"partner": policy})
@@ -96,6 +96,10 @@ async def test_subsystem_follows_the_carrier_and_leaves_nothing_after_the_last_p
             policies.changed.emit()
             await expect({OWN.id: ServedGroup((gateway.address, "2001:db8::11"))})
             gateway.send(tcp(R, W))
+            configure(gateway.namespace, "route delete default")
+            kernel.host.updated.emit()
+            problem = f"the routes from {gateway.address} to the destinations are gone"
+            await expect({OWN.id: ServedGroup(("2001:db8::11",), problem)})
             policies.policies = {}
             policies.changed.emit()
             await expect({})

@@ -10,6 +10,7 @@ from cilia.netlink.rtnetlink import RtNetlink, attributes
 
 IFA_BROADCAST, IFA_FLAGS = 4, 8
 IFA_F_DADFAILED: Final = 0x08
+IFA_F_TEMPORARY, IFA_F_DEPRECATED = 0x01, 0x20
 RT_SCOPE_UNIVERSE: Final = 0
 FAMILIES: Final = {socket.AF_INET: 4, socket.AF_INET6: 16}
 """Bytes of an address of each family."""
@@ -27,6 +28,8 @@ class DeviceAddress(NamedTuple):
     """The address has global scope."""
     is_duplicate: bool = False
     """Duplicate address detection failed, so the kernel does not use the address."""
+    is_transient: bool = False
+    """It is a temporary or deprecated IPv6 address."""
 
 
 def read_addresses(netlink: RtNetlink) -> Iterator[DeviceAddress]:
@@ -45,4 +48,5 @@ def read_addresses(netlink: RtNetlink) -> Iterator[DeviceAddress]:
             given.get(IFA_BROADCAST, b""),
             is_global=scope == RT_SCOPE_UNIVERSE,
             is_duplicate=bool(flags & IFA_F_DADFAILED),
+            is_transient=family == socket.AF_INET6 and bool(flags & (IFA_F_TEMPORARY | IFA_F_DEPRECATED)),
         )

@@ -98,6 +98,6 @@ def _find_address(group: GatewayGroup, host: Host, version: int) -> tuple[str, i
         raise LookupError(f"there is no IPv{version} default route")
     # The kernel lists the newest IPv6 address first, and adding one must not change the choice.
     for each in present if version == 4 else present[::-1]:
-        if each.ifindex == device:
+        if each.ifindex == device and not each.is_transient:
             return str(ip_address(each.address)), device
     raise LookupError(f"{host.names.get(device)} has no global IPv{version} address")

@@ -7,24 +7,25 @@ from collections.abc import Iterable
 from typing import Final
 
 from cilia.concurrency.notify import Signal, Wakeup, wait_readable
-from cilia.contracts.egress import GatewayGroup, ServedGroup
+from cilia.contracts.egress import EgressPolicy, GatewayGroup, ServedGroup
 from cilia.datapath.errors import DatapathError
 from cilia.process.lifecycle import Loop
 from services.agent.config import Config
 from services.agent.datapath.conntrack.gc import ConntrackGc
 from services.agent.datapath.kernel import Kernel
-from services.agent.egress.gateway.desired import plan_group
+from services.agent.egress.gateway.desired import GroupPlan, plan_group
 from services.agent.egress.gateway.host import read_host
 from services.agent.egress.gateway.maps import GatewayMaps
 from services.agent.egress.gateway.peers import TICK_SECONDS, PeerSockets
 from services.agent.egress.gateway.reconciler import GroupReconciler
+from services.agent.egress.gateway.routes import RouteCheck
 from services.agent.egress.policies import EgressPolicies, EgressReport
 from services.agent.subsystem import Subsystem
 
 log = logging.getLogger(__name__)
 
 CHECK_SECONDS: Final = 5.0
-"""Interval at which a gateway reads its default routes, repairs its maps, and retries."""
+"""Interval at which a gateway reads its routes, repairs its maps, and retries."""
 MAX_SWEEP_SECONDS: Final = 600.0
 """Sweeps must renew the reservations in cilia_nat, which last for an hour."""
 CROWDED: Final = 0.5
@@ -44,6 +45,7 @@ class EgressGateway(Subsystem):
         self._config, self._kernel, self._policies, self._conntrack = config, kernel, policies, conntrack
         self._sockets = self.own(PeerSockets(config.vxlan_port))
         self._groups: GroupReconciler | None = None
+        self._routes = RouteCheck()
         self._emitted: frozenset[int] | None = None
         self._wakeup, self._has_peers, self._has_maps = Wakeup(), Wakeup(), Wakeup()
         self._is_pending, self._error = True, ""
@@ -78,9 +80,9 @@ class EgressGateway(Subsystem):
         self._is_pending = True
         self._wakeup.set()
 
-    def _list_own_groups(self) -> list[tuple[GatewayGroup, frozenset[int]]]:
+    def _list_own_groups(self) -> list[tuple[GatewayGroup, EgressPolicy]]:
         return [
-            (group, policy.families.intersection(self._config.versions))
+            (group, policy)
             for policy in self._policies.policies.values()
             for group in policy.groups
             if any(node.name == self._config.node for node in group.nodes)
@@ -126,10 +128,8 @@ class EgressGateway(Subsystem):
             await kernel.set_egress_hooks(is_wanted=True)
         self._groups = groups = self._groups or await kernel.links.run(self._open_groups)
         if groups:
-            host = await kernel.links.run(read_host, kernel.devices)
-            node, ports = self._config.node, self._config.egress_gateway_ports
             groups.maps.set_timeouts(self._conntrack.timeouts)
-            groups.apply({each.id: plan_group(each, host, node=node, families=used, ports=ports) for each, used in own})
+            groups.apply(await kernel.links.run(self._plan, own))
             self._has_maps.set()
             self._has_peers.set()
         if not own:
@@ -137,6 +137,15 @@ class EgressGateway(Subsystem):
             await self._sweep()  # this releases the ports in cilia_nat
             self._close_maps()
             await kernel.set_egress_hooks(is_wanted=False)
+
+    def _plan(self, own: list[tuple[GatewayGroup, EgressPolicy]]) -> dict[int, GroupPlan]:
+        host, config, plans = read_host(self._kernel.devices), self._config, {}
+        for group, policy in own:
+            used = policy.families.intersection(config.versions)
+            plans[group.id] = plan_group(
+                group, host, node=config.node, families=used, ports=config.egress_gateway_ports
+            )
+        return self._routes.apply(plans, {group.id: policy.destinations for group, policy in own})
 
     def _open_groups(self) -> GroupReconciler | None:
         objects = self._kernel.egress_hooks.objects

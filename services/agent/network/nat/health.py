@@ -15,7 +15,7 @@ from services.agent.datapath.netlink.queries import device_name
 from services.agent.network.routes.table import FAMILIES, RTA_DST, RTA_GATEWAY, RTA_OIF, RTM_GETROUTE, RTMSG
 
 CHECK_SECONDS: Final = 10.0
-_UNROUTED: Final = {4: ip_address("192.0.0.8").packed, 6: ip_address("3fff::8").packed}
+UNROUTED: Final = {4: ip_address("192.0.0.8").packed, 6: ip_address("3fff::8").packed}
 """Reserved addresses, which only a default route should cover. No packet is sent to them."""
 _LOST_ROUTE: Final = "the node has lost its IPv{} default route; restore it, or restart the agent if that is intended"
 _SHORTAGES: Final = {
@@ -56,8 +56,8 @@ class NatHealth:
 
 def read_default_route(netlink: RtNetlink, version: int) -> Mapping[int, bytes]:
     """Return the attributes of an IP version's default route. Raises OSError if there is none."""
-    request = RTMSG.pack(FAMILIES[version], 8 * len(_UNROUTED[version]), *[0] * 7)
-    return attributes(netlink.get(RTM_GETROUTE, request + attribute(RTA_DST, _UNROUTED[version]))[RTMSG.size :])
+    request = RTMSG.pack(FAMILIES[version], 8 * len(UNROUTED[version]), *[0] * 7)
+    return attributes(netlink.get(RTM_GETROUTE, request + attribute(RTA_DST, UNROUTED[version]))[RTMSG.size :])
 
 
 def check_default_routes(versions: Iterable[int]) -> dict[int, str]:
