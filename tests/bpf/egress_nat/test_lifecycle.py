@@ -92,7 +92,7 @@ async def test_subsystem_follows_carrier_and_routes_and_leaves_nothing_after_the
             configure(gateway.world.namespace, "link set gw1eth1 down")
             kernel.host.updated.emit()
             await expect({OWN.id: ServedGroup(problem="eth1 has no carrier")})
-            policies.policies = {"partner": replace(policy, groups=(OWN,))}
+            policies.policies = {"partner": replace(policy, groups=(replace(OWN, interface="eth0"),))}
             policies.changed.emit()
             await expect({OWN.id: ServedGroup((gateway.address, "2001:db8::11"))})
             gateway.send(tcp(R, W))
