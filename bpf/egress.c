@@ -11,6 +11,7 @@
 /* The shared headers also define functions that only cilia.c uses. */
 #pragma clang diagnostic ignored "-Wunused-function"
 
+#include "lib/egress_nat/claims.h"
 #include "lib/egress_nat/forward.h"
 #include "lib/parse/parse.h"
 #include "lib/parse/tunnel.h"
@@ -75,6 +76,11 @@ int egress_uplink(struct __sk_buff *ctx)
 	struct egress_nat_context *nat;
 	int is_floating, verdict;
 
+	if (ctx->protocol != bpf_htons(ETH_P_IP)) {
+		verdict = defend_claims(ctx);
+		if (verdict != TC_ACT_UNSPEC)
+			return verdict;
+	}
 	if (is_tunnel_packet(ctx, ETH_HLEN) || ctx->pkt_type != PACKET_HOST || is_for_vlan(ctx) ||
 	    (wireguard_port && is_wireguard_packet(ctx, ETH_HLEN, false)))
 		return TC_ACT_UNSPEC;

@@ -239,6 +239,13 @@ class DnsUseOffset(IntEnum):
     SERVER = 16
 
 
+class EgressClaimOffset(IntEnum):
+    """Members of ``struct egress_claim``."""
+
+    IFINDEX = 0
+    MAC = 4
+
+
 class EgressExitOffset(IntEnum):
     """Members of ``struct egress_exit``."""
 

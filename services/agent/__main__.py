@@ -151,7 +151,7 @@ async def open_subsystems(
         add(feature)
     published = {"pods": endpoints.is_published, "addresses": host.is_published}
     add(_open_host_firewall(config, kernel, node, added, published))
-    _open_egress(config, kernel, bus, conntrack, add)
+    _open_egress(config, kernel, bus, added, add)
     add(EnrolmentSubsystem(config))
     add(open_names(config, node, lb, endpoints))
     add(MultihomingSubsystem(pods, endpoints.lifecycle.record_interface, kernel.links.run))
@@ -203,17 +203,26 @@ def _open_host_firewall(
 
 
 def _open_egress(
-    config: Config, kernel: Kernel, bus: Bus, conntrack: ConntrackSubsystem, add: Callable[[Subsystem], object]
+    config: Config, kernel: Kernel, bus: Bus, opened: list[Subsystem], add: Callable[[Subsystem], object]
 ) -> None:
     """Open the egress gateway's subsystems. They are imported only if the feature is on."""
     if not config.egress_gateway:
         return
+    from services.agent.egress.address.speaker import KernelClaims
+    from services.agent.egress.address.subsystem import FloatingAddresses
     from services.agent.egress.gateway.subsystem import EgressGateway
     from services.agent.egress.policies import EgressPolicies
 
+    def find(kind: type[R]) -> R:
+        return next(each for each in opened if isinstance(each, kind))
+
     policies = EgressPolicies(bus, config.node, config.state_directory)
     add(policies)
-    add(EgressGateway(config, kernel, policies, conntrack.gc))
+    add(gateway := EgressGateway(config, kernel, policies, find(ConntrackSubsystem).gc))
+    claims = KernelClaims(lambda: gateway.maps.claims if gateway.maps else None)
+    bgp, events = find(BgpSubsystem), find(EventSubsystem).log
+    add(floating := FloatingAddresses(config.cluster, kernel, policies, bgp=bgp, log=events, claims=claims))
+    gateway.ready.subscribe(floating.set_ready)
 
 
 def _open_hubble(config: Config, flows: FlowSubsystem, events: EventSubsystem) -> Iterator[Subsystem]:

@@ -20,6 +20,7 @@ from services.agent.datapath.loader.egress_hooks import PORTS_MAP
 
 SERVED: Final = MapLayout("cilia_egress_served", MapKind.HASH, codec.U32, structs.EGRESS_NAT_GROUP, 2048)
 EXITS: Final = MapLayout("cilia_egress_exits", MapKind.HASH, structs.HOST_ADDRESS_KEY, codec.U32, 4096)
+CLAIMS: Final = MapLayout("cilia_egress_claims", MapKind.HASH, structs.HOST_ADDRESS_KEY, structs.EGRESS_CLAIM, 4096)
 LIMITS: Final = MapLayout("cilia_egress_limits", MapKind.ARRAY, codec.U32, structs.EGRESS_NAT_LIMITS, 1)
 PORTS: Final = MapLayout(PORTS_MAP, MapKind.HASH, structs.NAT_KEY, structs.EGRESS_MAPPING, 65536)
 USAGE: Final = MapLayout("cilia_egress_usage", MapKind.HASH, codec.U32, codec.U32, 65536)
@@ -38,7 +39,7 @@ class GatewayMaps:
     """The gateway's maps. They stay valid when the programs are loaded again."""
 
     def __init__(self, objects: LoadedObject) -> None:
-        self.served, self.ports = objects.map(SERVED), objects.map(PORTS)
+        self.served, self.ports, self.claims = objects.map(SERVED), objects.map(PORTS), objects.map(CLAIMS)
         self._exits, self._limits = objects.map(EXITS), objects.map(LIMITS)
         self._usage, self._shortages = objects.map(USAGE), objects.map(SHORTAGES)
         self._sweep, self._adopt = (
@@ -47,7 +48,7 @@ class GatewayMaps:
 
     def close(self) -> None:
         """Close the maps and programs."""
-        for each in (self.served, self.ports, self._exits, self._limits, self._usage, self._shortages):
+        for each in (self.served, self.ports, self.claims, self._exits, self._limits, self._usage, self._shortages):
             each.close()
         self._sweep.close()
         self._adopt.close()

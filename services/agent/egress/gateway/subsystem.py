@@ -53,6 +53,11 @@ class EgressGateway(Subsystem):
         policies.reporting.subscribe(self._report)
         kernel.host.updated.subscribe(self._wakeup.set)
 
+    @property
+    def maps(self) -> GatewayMaps | None:
+        """The maps, while the node is a gateway."""
+        return self._groups.maps if self._groups else None
+
     def loops(self) -> dict[str, Loop]:
         """Return the loops, all of which sleep on a node that is no gateway."""
         return {
