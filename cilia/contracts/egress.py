@@ -157,6 +157,8 @@ class EgressStatus(Message, frozen=True):
     """Why the node cannot announce a group's floating addresses."""
     endpoints: int = 0
     """Number of local pods that a policy selects."""
+    held: tuple[str, ...] = ()
+    """The floating addresses for which the node answers ARP or NDP."""
 
 
 AGENT_EGRESS = Call("agent", "egress", AskEgress, EgressStatus, OBSERVERS)

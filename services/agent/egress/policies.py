@@ -49,6 +49,7 @@ class EgressReport:
     used: dict[int, UsedGroup] = field(default_factory=dict)
     unannounced: dict[int, str] = field(default_factory=dict)
     endpoints: int = 0
+    held: tuple[str, ...] = ()
 
 
 class _Saved(msgspec.Struct, frozen=True):
@@ -119,7 +120,9 @@ class EgressPolicies(Subsystem):
         self._update()
         self.reporting.emit(report)
         obstacles = tuple(filter(None, (self._describe_incomplete(), *report.obstacles)))
-        return EgressStatus(obstacles, report.served, report.used, report.unannounced, report.endpoints)
+        return EgressStatus(
+            obstacles, report.served, report.used, report.unannounced, report.endpoints, held=report.held
+        )
 
     async def _subscribe(self) -> None:
         """Wait for the permission, which the NATS configuration of an older release lacks."""

@@ -66,7 +66,15 @@ def _join(details: Sequence[str]) -> str:
 
 
 def _list_faults(group: GatewayGroup, responses: Responses) -> list[str]:
-    return [f"{node.name}: {fault}" for node in group.nodes if (fault := _find_fault(group, responses.get(node.name)))]
+    faults, holders = [], dict[str, str]()
+    for node in group.nodes:
+        fault = _find_fault(group, responses.get(node.name))
+        for address in () if fault else group.addresses:
+            if address in responses[node.name].held and (first := holders.setdefault(address, node.name)) != node.name:
+                fault = f"{first} also answers for {address}; check that the switch passes EtherType 0x88b5"
+        if fault:
+            faults.append(f"{node.name}: {fault}")
+    return faults
 
 
 def _find_fault(group: GatewayGroup, status: EgressStatus | None) -> str:

@@ -4,8 +4,9 @@ import pytest
 
 from cilia.allocation.errors import ValueTaken
 from cilia.balancing.egress import ANNOUNCE, IPV6
+from cilia.contracts.egress import EgressStatus, ServedGroup
 from cilia.contracts.tables import Pool
-from services.loadbalancer.egress.conditions import describe_unserved
+from services.loadbalancer.egress.conditions import describe_unserved, policy_conditions
 from tests.unit.balancing.objects import family, pod_pool
 from tests.unit.egress.objects import KIND, entry, manifest
 from tests.unit.loadbalancer.test_pod_pools import run_ipam
@@ -65,6 +66,25 @@ def test_ipv6_collision_names_the_annotation(world):
 def test_policies_with_the_same_gateways_share_an_address_and_move_together(world):
     world.apply(floating(), floating("bank"))
     assert len(world.apply(floating(role="new"), floating("bank", role="new")).writes) == 2
+
+
+def test_conditions_name_an_address_that_no_gateway_or_two_gateways_announce(world):
+    world.apply(floating(nodeSelector={}))
+    row = finish(world.cache.egress.recompute()).policies["partner"]
+    group = row.groups[0].id
+
+    def problems(**fields):
+        responses = {node: EgressStatus(served={group: ServedGroup()}, **own) for node, own in fields.items()}
+        return {
+            each.type: each.message
+            for each in policy_conditions(row, responses, disabled="", overlap="")
+            if each.is_problem
+        }
+
+    holder, failing = {"held": (ADDRESS,)}, {"unannounced": {group: f"{ADDRESS} is not announced"}}
+    assert not problems(n1=holder, n2={})
+    assert f"n2: n1 also answers for {ADDRESS}" in problems(n1=holder, n2=holder)["Redundant"]
+    assert f"n1: {ADDRESS} is not announced" in problems(n1=failing, n2=failing)["Ready"]
 
 
 def test_group_has_no_gateway_while_a_new_node_or_pod_pool_has_its_address(world):

@@ -5,7 +5,7 @@ from collections.abc import Iterator, Set
 
 from cilia.contracts.egress import EgressPolicy, GatewayGroup
 from cilia.process.lifecycle import Loop
-from services.agent.base.address import parse_packed
+from services.agent.base.address import ip_text, parse_packed, unpack_ip
 from services.agent.datapath.kernel import Kernel
 from services.agent.egress.address.election import Rank, Ranks, node_id
 from services.agent.egress.address.speaker import GatewaySpeaker, KernelClaims
@@ -99,6 +99,8 @@ class FloatingAddresses(Subsystem):
         return GatewaySpeaker(uplink, sockets, notify, node=self._id, wanted=self._wanted[uplink], claims=self._claims)
 
     def _report(self, report: EgressReport) -> None:
+        speakers = self._uplinks.speakers.values()
+        report.held = tuple(ip_text(unpack_ip(address)) for each in speakers for address in each.held)
         for address, policy, group in self._own_addresses():
             if group.id not in (self._ready or ()):
                 cause = "the node is not ready to serve the policy"

@@ -34,6 +34,9 @@ class Agent:
         self._policies.policies = {"partner": EgressPolicy("partner", groups=(group,), labels=labels)}
         self._policies.changed.emit()
 
-    def problem(self):
+    def report(self):
         self._policies.reporting.emit(report := EgressReport())
-        return report.unannounced.get(GROUP, "")
+        return report
+
+    def problem(self):
+        return self.report().unannounced.get(GROUP, "")

@@ -152,5 +152,6 @@ async def test_address_stays_through_a_restart_and_moves_with_a_drain_or_a_failu
             ip("", ["link set to-n1 down"])
             await wait_for_holder(second, first)
             assert restarted.problem().endswith("n1 has no link")
+            assert (restarted.report().held, {*standby.report().held}) == ((), {IPV4, IPV6})
         standby.subsystem.set_ready(set())
         assert not held_by(second)
