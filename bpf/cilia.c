@@ -20,6 +20,7 @@
 #include "lib/pipeline/conntrack.h"
 #include "lib/pipeline/deny.h"
 #include "lib/pipeline/dns.h"
+#include "lib/pipeline/egress.h"
 #include "lib/pipeline/encryption.h"
 #include "lib/pipeline/envoy.h"
 #include "lib/pipeline/error_copy.h"
@@ -109,8 +110,12 @@ int from_pod(struct __sk_buff *ctx)
 	run_stage(ctx, state, &next, STAGE_SERVICE, stage_service);
 	run_stage(ctx, state, &next, STAGE_CONNTRACK, stage_conntrack); /* the backend entry */
 	run_stage(ctx, state, &next, STAGE_POLICY, stage_policy);
+	if (has_egress_gateway)
+		run_stage(ctx, state, &next, STAGE_STORE, stage_egress);
 	run_stage(ctx, state, &next, STAGE_STORE, stage_store);
 	run_stage(ctx, state, &next, STAGE_DNS, stage_dns);
+	if (has_egress_gateway && unlikely(state->packet.tcp_flags & TCP_RST))
+		run_stage(ctx, state, &next, STAGE_FORWARD, stage_egress_reset);
 	run_stage(ctx, state, &next, STAGE_FORWARD, stage_forward);
 	run_stage(ctx, state, &next, STAGE_RESET, stage_reset);
 	if (deny_response_rate)
@@ -154,6 +159,29 @@ int from_wireguard(struct __sk_buff *ctx)
 	return TC_ACT_UNSPEC; /* TC_ACT_OK would reset tc_index */
 }
 
+/* Parse a packet from the tunnel, and return its first stage. */
+static __always_inline enum stage begin_overlay(struct __sk_buff *ctx, struct pipeline *state,
+						bool is_refused)
+{
+	struct packet *packet = &state->packet;
+	bool has_key = parse_tunnel(ctx, packet);
+	bool is_egress = has_egress_gateway && (!has_key || packet->identity == EGRESS_WIRE_VNI) &&
+			 parse_egress_frame(ctx, packet);
+
+	state->parse_verdict = has_key || is_egress ? parse(ctx, packet) : -DROP_NO_TUNNEL_KEY;
+	if (is_egress)
+		return STAGE_EGRESS_REPLY;
+	if (is_refused)
+		state->parse_verdict = -DROP_UNENCRYPTED;
+	else if (has_key && is_egress_reply(packet))
+		state->parse_verdict = -DROP_UNKNOWN_SENDER;
+	if (state->parse_verdict)
+		return done(state, drop(ctx, packet, NULL, state->parse_verdict));
+	detect_forwarded(ctx, packet);
+	detect_direct(ctx, packet);
+	return packet->identity == IDENTITY_WORLD ? STAGE_NODEPORT_TUNNEL : STAGE_CONNTRACK;
+}
+
 /* Packets that other nodes send through the tunnel: TC ingress of the VXLAN device. */
 SEC("tc")
 int from_overlay(struct __sk_buff *ctx)
@@ -170,15 +198,9 @@ int from_overlay(struct __sk_buff *ctx)
 	state = begin_pipeline(HOOK_FROM_OVERLAY);
 	if (!state)
 		return TC_ACT_SHOT;
-	state->parse_verdict =
-	    parse_tunnel(ctx, &state->packet) ? parse(ctx, &state->packet) : -DROP_NO_TUNNEL_KEY;
-	if (is_refused)
-		state->parse_verdict = -DROP_UNENCRYPTED;
-	if (state->parse_verdict)
-		return drop(ctx, &state->packet, NULL, state->parse_verdict);
-	detect_forwarded(ctx, &state->packet);
-	detect_direct(ctx, &state->packet);
-	next = state->packet.identity == IDENTITY_WORLD ? STAGE_NODEPORT_TUNNEL : STAGE_CONNTRACK;
+	next = begin_overlay(ctx, state, is_refused);
+	if (has_egress_gateway)
+		run_stage(ctx, state, &next, STAGE_EGRESS_REPLY, stage_egress_reply);
 	run_stage(ctx, state, &next, STAGE_NODEPORT_TUNNEL, stage_nodeport_tunnel);
 	run_stage(ctx, state, &next, STAGE_CONNTRACK, stage_conntrack);
 	run_stage(ctx, state, &next, STAGE_HOST_NAT, stage_host_nat);
@@ -188,6 +210,8 @@ int from_overlay(struct __sk_buff *ctx)
 		run_stage(ctx, state, &next, STAGE_CONNTRACK, stage_conntrack);
 		run_stage(ctx, state, &next, STAGE_POLICY, stage_policy);
 	}
+	if (is_egress_reply(&state->packet))
+		run_stage(ctx, state, &next, STAGE_STORE, stage_egress);
 	run_stage(ctx, state, &next, STAGE_STORE, stage_store);
 	run_stage(ctx, state, &next, STAGE_DNS, stage_dns);
 	run_stage(ctx, state, &next, STAGE_FORWARD, stage_forward);

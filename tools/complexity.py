@@ -29,6 +29,7 @@ SLACK: Final = 16
 VARIABLES: Final = {
     "masquerades": 1,
     "has_host_firewall": 1,
+    "has_egress_gateway": 1,
     "filters_frontends": 1,
     "deny_response_rate": 100,
     "marks_direct_flows": 1,

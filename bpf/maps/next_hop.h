@@ -16,7 +16,8 @@ enum next_hop_kind {
 	NEXT_HOP_ROUTE = 4,   /* the device that the host's routes select for each packet */
 	NEXT_HOP_PROXY = 5,   /* Envoy; from the initiator, `mac` starts with the listener ID */
 	NEXT_HOP_RESET = 6,   /* only a RST passes; other segments are answered with one */
-	NEXT_HOP_KINDS = 7,
+	NEXT_HOP_EGRESS = 7,  /* the egress gateway `tunnel`; `mac` starts with the group ID */
+	NEXT_HOP_KINDS = 8,
 };
 
 struct next_hop {

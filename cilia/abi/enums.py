@@ -188,6 +188,13 @@ class DropReason(IntEnum):
     PROXY_RESET = 255
 
 
+class EgressBits(IntEnum):
+    """``enum egress_bits``."""
+
+    POD = 48
+    FAMILY = 64
+
+
 class EgressFrame(IntEnum):
     """``enum egress_frame``."""
 
@@ -474,7 +481,8 @@ class NextHopKind(IntEnum):
     ROUTE = 4
     PROXY = 5
     RESET = 6
-    KINDS = 7
+    EGRESS = 7
+    KINDS = 8
 
 
 class Outcome(IntEnum):

@@ -33,6 +33,12 @@ DNS_QUERIES: Final = MapLayout("cilia_dns_queries", MapKind.HASH, structs.DNS_SE
 DNS_STATES: Final = MapLayout("cilia_dns_states", MapKind.HASH, structs.AUTOMATON_KEY, codec.raw(924), 32768, 0x1)
 DNS_SWEPT: Final = MapLayout("cilia_dns_swept", MapKind.ARRAY, codec.U32, codec.U32, 1)
 DNS_USES: Final = MapLayout("cilia_dns_uses", MapKind.HASH, structs.DNS_SET_KEY, codec.raw(672), 16384, 0x1)
+EGRESS_PATHS: Final = MapLayout(
+    "cilia_egress_paths", MapKind.HASH, structs.EGRESS_PATH_KEY, structs.EGRESS_PATH, 64, 0x1
+)
+EGRESS_RULES: Final = MapLayout(
+    "cilia_egress_rules", MapKind.LPM_TRIE, structs.EGRESS_RULE_KEY, structs.EGRESS_RULE, 512000, 0x1
+)
 ENCRYPTED: Final = MapLayout("cilia_encrypted", MapKind.LPM_TRIE, structs.IPCACHE_KEY, codec.U32, 65536, 0x1)
 ENDPOINTS: Final = MapLayout("cilia_endpoints", MapKind.HASH, structs.ENDPOINT_KEY, structs.ENDPOINT, 4096, 0x1)
 ENTRY_NODES: Final = MapLayout("cilia_entry_nodes", MapKind.HASH, codec.U32, structs.ENTRY_NODE, 512, 0x1)

@@ -301,6 +301,22 @@ class EgressNatLimitsOffset(IntEnum):
     MAPPINGS = 24
 
 
+class EgressPathOffset(IntEnum):
+    """Members of ``struct egress_path``."""
+
+    NODE = 0
+    IS_FLOATING = 4
+    IS_SILENT = 5
+
+
+class EgressPathKeyOffset(IntEnum):
+    """Members of ``struct egress_path_key``."""
+
+    GROUP = 0
+    NODE = 4
+    FAMILY = 8
+
+
 class EgressProbeOffset(IntEnum):
     """Members of ``struct egress_probe``."""
 
@@ -308,6 +324,23 @@ class EgressProbeOffset(IntEnum):
     NODE = 8
     IPV4 = 12
     IPV6 = 16
+
+
+class EgressRuleOffset(IntEnum):
+    """Members of ``struct egress_rule``."""
+
+    GROUP = 0
+    IS_DIRECT = 4
+
+
+class EgressRuleKeyOffset(IntEnum):
+    """Members of ``struct egress_rule_key``."""
+
+    PREFIXLEN = 0
+    IDENTITY = 4
+    ENDPOINT = 8
+    FAMILY = 10
+    DESTINATION = 12
 
 
 class EgressShortageOffset(IntEnum):

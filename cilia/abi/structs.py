@@ -1960,6 +1960,66 @@ class EgressNatLimits(NamedTuple):
 EGRESS_NAT_LIMITS: Final = Codec("struct egress_nat_limits", 28, EgressNatLimits.pack, EgressNatLimits.unpack)
 
 
+EGRESS_PATH_FORMAT = Struct("=IBB2x")
+
+
+class EgressPath(NamedTuple):
+    """``struct egress_path``, 8 bytes."""
+
+    node: int  # __be32
+    is_floating: int  # __u8
+    is_silent: int  # __u8
+
+    def pack(self) -> bytes:
+        return EGRESS_PATH_FORMAT.pack(htonl(self.node), self.is_floating, self.is_silent)
+
+    @classmethod
+    def of(cls, v: tuple[Any, ...]) -> Self:
+        """Build from the values of the flat format."""
+        return tuple.__new__(cls, [ntohl(v[0]), v[1], v[2]])
+
+    @classmethod
+    def unpack(cls, data: Buffer) -> Self:
+        return cls.of(EGRESS_PATH_FORMAT.unpack(data))
+
+    @classmethod
+    def unpack_each(cls, data: Buffer) -> Iterator[Self]:
+        return map(cls.of, EGRESS_PATH_FORMAT.iter_unpack(data))
+
+
+EGRESS_PATH: Final = Codec("struct egress_path", 8, EgressPath.pack, EgressPath.unpack)
+
+
+EGRESS_PATH_KEY_FORMAT = Struct("=III")
+
+
+class EgressPathKey(NamedTuple):
+    """``struct egress_path_key``, 12 bytes."""
+
+    group: int  # __u32
+    node: int  # __be32
+    family: int  # __u32
+
+    def pack(self) -> bytes:
+        return EGRESS_PATH_KEY_FORMAT.pack(self.group, htonl(self.node), self.family)
+
+    @classmethod
+    def of(cls, v: tuple[Any, ...]) -> Self:
+        """Build from the values of the flat format."""
+        return tuple.__new__(cls, [v[0], ntohl(v[1]), v[2]])
+
+    @classmethod
+    def unpack(cls, data: Buffer) -> Self:
+        return cls.of(EGRESS_PATH_KEY_FORMAT.unpack(data))
+
+    @classmethod
+    def unpack_each(cls, data: Buffer) -> Iterator[Self]:
+        return map(cls.of, EGRESS_PATH_KEY_FORMAT.iter_unpack(data))
+
+
+EGRESS_PATH_KEY: Final = Codec("struct egress_path_key", 12, EgressPathKey.pack, EgressPathKey.unpack)
+
+
 EGRESS_PROBE_FORMAT = Struct("=8s4s4s16s")
 
 
@@ -1991,6 +2051,69 @@ class EgressProbe(NamedTuple):
 
 
 EGRESS_PROBE: Final = Codec("struct egress_probe", 32, EgressProbe.pack, EgressProbe.unpack)
+
+
+EGRESS_RULE_FORMAT = Struct("=II")
+
+
+class EgressRule(NamedTuple):
+    """``struct egress_rule``, 8 bytes."""
+
+    group: int  # __u32
+    is_direct: int  # __u32
+
+    def pack(self) -> bytes:
+        return EGRESS_RULE_FORMAT.pack(self.group, self.is_direct)
+
+    @classmethod
+    def of(cls, v: tuple[Any, ...]) -> Self:
+        """Build from the values of the flat format."""
+        return tuple.__new__(cls, [v[0], v[1]])
+
+    @classmethod
+    def unpack(cls, data: Buffer) -> Self:
+        return cls.of(EGRESS_RULE_FORMAT.unpack(data))
+
+    @classmethod
+    def unpack_each(cls, data: Buffer) -> Iterator[Self]:
+        return map(cls.of, EGRESS_RULE_FORMAT.iter_unpack(data))
+
+
+EGRESS_RULE: Final = Codec("struct egress_rule", 8, EgressRule.pack, EgressRule.unpack)
+
+
+EGRESS_RULE_KEY_FORMAT = Struct("=IIHH16s")
+
+
+class EgressRuleKey(NamedTuple):
+    """``struct egress_rule_key``, 28 bytes."""
+
+    prefixlen: int  # __u32
+    identity: int  # __u32
+    endpoint: int  # __u16
+    family: int  # __u16
+    destination: bytes  # struct address
+
+    def pack(self) -> bytes:
+        return EGRESS_RULE_KEY_FORMAT.pack(
+            self.prefixlen, self.identity, self.endpoint, self.family, exact(self.destination, 16)
+        )
+
+    @classmethod
+    def of(cls, v: tuple[Any, ...]) -> Self:
+        """Build from the values of the flat format."""
+        return tuple.__new__(cls, [v[0], v[1], v[2], v[3], v[4]])
+
+    @classmethod
+    def unpack(cls, data: Buffer) -> Self:
+        return cls.of(EGRESS_RULE_KEY_FORMAT.unpack(data))
+
+    @classmethod
+    def unpack_each(cls, data: Buffer) -> Iterator[Self]:
+        return map(cls.of, EGRESS_RULE_KEY_FORMAT.iter_unpack(data))
+
+
+EGRESS_RULE_KEY: Final = Codec("struct egress_rule_key", 28, EgressRuleKey.pack, EgressRuleKey.unpack)
 
 
 EGRESS_SHORTAGE_FORMAT = Struct("=III")

@@ -77,6 +77,8 @@ class Published(Message, frozen=True):
     revision: Revision
     displaced_by: tuple[str, ...] = ()
     """In a recovery, the other labels that etcd has for the identity in the request, if any."""
+    ignored_labels: tuple[str, ...] = ()
+    """The labels of the request that the label filter keeps out of the identity."""
 
 
 class RepublishEndpoints(NodeMessage, frozen=True):

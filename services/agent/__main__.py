@@ -212,12 +212,14 @@ def _open_egress(
     from services.agent.egress.address.subsystem import FloatingAddresses
     from services.agent.egress.gateway.subsystem import EgressGateway
     from services.agent.egress.policies import EgressPolicies
+    from services.agent.egress.source.subsystem import EgressSource
 
     def find(kind: type[R]) -> R:
         return next(each for each in opened if isinstance(each, kind))
 
     policies = EgressPolicies(bus, config.node, config.state_directory)
     add(policies)
+    add(EgressSource(config, kernel, find(NodeSubsystem), find(EndpointSubsystem), policies))
     add(gateway := EgressGateway(config, kernel, policies, find(ConntrackSubsystem).gc))
     claims = KernelClaims(lambda: gateway.maps.claims if gateway.maps else None)
     bgp, events = find(BgpSubsystem), find(EventSubsystem).log

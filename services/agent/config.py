@@ -379,7 +379,7 @@ class Config(Struct, frozen=True, kw_only=True):
     @property
     def has_tunnel(self) -> bool:
         """Whether the node needs the VXLAN device."""
-        return self.tunnels_pods or self.balancer.dispatch is Dispatch.TUNNEL
+        return self.tunnels_pods or self.balancer.dispatch is Dispatch.TUNNEL or self.egress_gateway
 
     @property
     def cni_socket(self) -> str:

@@ -36,6 +36,7 @@ from cilia.contracts.labels import (
     NAMESPACE,
     NAMESPACE_LABELS,
     BadLabel,
+    Label,
     Labels,
     canonical,
     from_canonical,
@@ -153,7 +154,9 @@ class Requests:
                 other = await self.allocator.reinstate(named, row.identity)
             identity, revision = await self.allocator.allocate(named, write, member)
         displaced_by = tuple(sorted(map(str, from_canonical(other)))) if other else ()
-        return Published(with_identity(identity), revision, displaced_by)
+        kept = set(map(str, labels))
+        ignored = tuple(text for text in request.labels if text not in kept and Label.parse(text) not in labels)
+        return Published(with_identity(identity), revision, displaced_by, ignored)
 
     def may_lack_identities(self, node: NodeName, incarnation: Incarnation) -> bool:
         """Return True if etcd may have lost the identities that a node's running pods have."""

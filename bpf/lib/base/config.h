@@ -73,6 +73,9 @@ const volatile bool has_host_firewall = false;
 /* The host's policy also applies to frontends (lib/pipeline/host_firewall.h). */
 const volatile bool filters_frontends = false;
 
+/* Pods may reach the world through egress gateways (lib/pipeline/egress.h). */
+const volatile bool has_egress_gateway = false;
+
 /* Responses to egress denials, per second and sender (lib/emit/deny.h); 0: none are sent. */
 const volatile __u32 deny_response_rate = 0;
 

@@ -8,6 +8,7 @@
 #include <bpf/bpf_helpers.h>
 
 #include "lib/base/address.h"
+#include "lib/base/config.h"
 #include "maps/conntrack.h"
 #include "maps/next_hop.h"
 
@@ -42,8 +43,16 @@ static __always_inline bool is_same_next_hop(struct next_hop one, struct next_ho
 }
 
 /* Return false if another release wrote the entry with a kind that this one lacks, or with no kind.
- * The flow's next packet is then evaluated again, which stores a known kind. */
+ * The flow's next packet is then evaluated again, which stores a known kind. The same holds
+ * for an egress gateway after the feature was turned off. */
 static __always_inline bool is_known_next_hop(struct next_hop hop)
 {
-	return hop.kind != NEXT_HOP_UNKNOWN && hop.kind < NEXT_HOP_KINDS;
+	return hop.kind != NEXT_HOP_UNKNOWN && hop.kind < NEXT_HOP_KINDS &&
+(has_egress_gateway || hop.kind != NEXT_HOP_EGRESS);
+}
+
+/* Return true if only the forward stage can handle a kind of next hop. */
+static __always_inline bool is_diverted(__u32 kind)
+{
+	return kind == NEXT_HOP_PROXY || kind == NEXT_HOP_RESET;
 }

@@ -15,6 +15,8 @@
 #include "lib/base/drop_reasons.h"
 #include "lib/base/likely.h"
 #include "lib/base/mark.h"
+#include "lib/ct/egress.h"
+#include "lib/emit/egress.h"
 #include "lib/emit/encap.h"
 #include "lib/emit/route.h"
 #include "lib/lookup/route.h"
@@ -45,6 +47,12 @@ static __always_inline int deliver_to_pod(struct __sk_buff *ctx, const struct ne
 	return bpf_redirect_peer(hop->ifindex, 0);
 }
 
+/* This is not inlined, because a second tunnel key would enlarge the stack of the fast path. */
+__noinline int send_to_egress_gateway(struct __sk_buff *ctx, __u32 group, __be32 node)
+{
+	return send_egress_frame(ctx, EGRESS_FRAME_DATA, group, node);
+}
+
 /* Send a packet to its next hop; returns a verdict. `identity` is the source's, for the tunnel key.
  * NEXT_HOP_ROUTE needs `route`. */
 static __always_inline int send_to_next_hop(struct __sk_buff *ctx, const struct next_hop *hop,
@@ -61,5 +69,7 @@ static __always_inline int send_to_next_hop(struct __sk_buff *ctx, const struct 
 	}
 	if (hop->kind == NEXT_HOP_ROUTE && route)
 		return send_along_route(ctx, route);
+	if (hook == HOOK_FROM_POD && is_egress_hop(hop))
+		return send_to_egress_gateway(ctx, egress_group_of(hop), hop->tunnel);
 	return -DROP_UNKNOWN_NEXT_HOP;
 }

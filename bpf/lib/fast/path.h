@@ -19,6 +19,7 @@
 #include "lib/base/count.h"
 #include "lib/base/drop_reasons.h"
 #include "lib/base/likely.h"
+#include "lib/ct/egress.h"
 #include "lib/ct/entry.h"
 #include "lib/ct/key.h"
 #include "lib/ct/next_hop.h"
@@ -47,7 +48,7 @@ static __always_inline bool is_fast_next_hop(struct __sk_buff *ctx, const struct
 {
 	if (likely(hop->kind == NEXT_HOP_POD))
 		return true;
-	if (hop->kind == NEXT_HOP_TUNNEL)
+	if (hop->kind == NEXT_HOP_TUNNEL || is_egress_hop(hop))
 		return !overlay_mtu || ctx->len <= overlay_mtu + ETH_HLEN ||
 		       segments_fit_tunnel(ctx);
 	return hop->kind == NEXT_HOP_HOST;
@@ -97,8 +98,11 @@ static __always_inline int forward_fast(struct __sk_buff *ctx, const struct fast
  * tunnelled, from the expected node and identity; see is_expected_source(). */
 static __always_inline bool is_fast_source(struct __sk_buff *ctx, const struct fast_packet *fast,
 					   struct ct_entry *entry, const struct ct_side *side,
-					   __u32 hook)
+					   __u32 family, __u32 hook)
 {
+	if (hook == HOOK_FROM_OVERLAY && has_egress_gateway && fast->source.identity == EGRESS_WIRE_VNI)
+		return side->source_ifindex == SOURCE_EGRESS &&
+		       is_from_egress_gateway(entry, fast->from, fast->source.node, family);
 	if (side->source_ifindex != ctx->ifindex)
 		return false;
 	return hook == HOOK_FROM_POD ||
@@ -143,7 +147,7 @@ static __always_inline int pass_established(struct __sk_buff *ctx, struct fast_p
 	now = coarse_now();
 	side = side_of(entry, fast->from);
 	barrier_var(side);
-	if (!is_fast_source(ctx, fast, entry, side, hook))
+	if (!is_fast_source(ctx, fast, entry, side, family, hook))
 		return FAST_MISS;
 	needs_tracking = entry->state | (fast->tcp_flags & TCP_CONTROL_FLAGS);
 	role = entry->role;
@@ -203,12 +207,29 @@ static __noinline int fast_from_pod(struct __sk_buff *ctx)
 	return pass_fast(ctx, &fast, HOOK_FROM_POD);
 }
 
+/* Return the sender of an egress gateway's reply, or 0 for any other frame. */
+__noinline __be32 begin_egress_reply(struct __sk_buff *ctx)
+{
+	const struct egress_header *header = egress_header_of(ctx);
+
+	if (!header || header->kind != EGRESS_FRAME_REPLY)
+		return 0;
+	bpf_skb_change_type(ctx, PACKET_HOST);
+	return egress_sender(ctx);
+}
+
 /* Handle a packet that arrived through the tunnel; returns a TC action or FAST_MISS. */
 static __noinline int fast_from_overlay(struct __sk_buff *ctx)
 {
 	struct fast_packet fast;
 
 	fast.source = read_tunnel(ctx);
-	return is_allocated(fast.source.identity) ? pass_fast(ctx, &fast, HOOK_FROM_OVERLAY)
-						  : FAST_MISS;
+	if (unlikely(!is_allocated(fast.source.identity))) {
+		if (!has_egress_gateway)
+			return FAST_MISS;
+		fast.source = (struct tunnel_source){EGRESS_WIRE_VNI, begin_egress_reply(ctx)};
+		if (!fast.source.node)
+			return FAST_MISS;
+	}
+	return pass_fast(ctx, &fast, HOOK_FROM_OVERLAY);
 }

@@ -13,6 +13,7 @@
 #include "lib/base/clock.h"
 #include "lib/base/config.h"
 #include "lib/base/mark.h"
+#include "lib/ct/egress.h"
 #include "lib/ct/entry.h"
 #include "lib/ct/key.h"
 #include "lib/ct/next_hop.h"
@@ -75,6 +76,7 @@ __noinline int emit_fast_trace(struct __sk_buff *ctx, const struct fast_packet *
 	event->is_reply = entry->initiator != fast->from;
 	event->next_hop = next_hop_of(side_of(entry, fast->from)).kind |
 			  (entry->service == CT_ORIGIN_DIRECT) * HOP_DIRECT;
+	event->egress_cookie = egress_path_id(next_hop_of(side_of(entry, fast->from)));
 	if (entry->role) {
 		copy_address(&event->frontend, &entry->twin.address);
 		event->frontend_port = entry->twin.port;
@@ -114,7 +116,7 @@ __noinline bool track_flow(struct __sk_buff *ctx, const struct fast_packet *fast
 	side = side_of(entry, fast->from);
 	kind = next_hop_of(side).kind;
 	if (entry->state & (CT_DNS | CT_DENIED | CT_RESET) || flags & TCP_RST ||
-	    kind == NEXT_HOP_UNKNOWN || kind >= NEXT_HOP_PROXY)
+	    !is_known_next_hop(next_hop_of(side)) || is_diverted(kind))
 		return false;
 	if (is_trace_due(side, now) ||
 	    (trace_ticks && flags & ~side->tcp_flags & TCP_CONTROL_FLAGS)) {

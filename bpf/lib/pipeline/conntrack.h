@@ -12,6 +12,7 @@
 #include "lib/base/config.h"
 #include "lib/base/drop_reasons.h"
 #include "lib/base/packet.h"
+#include "lib/ct/egress.h"
 #include "lib/ct/entry.h"
 #include "lib/ct/host_nat.h"
 #include "lib/ct/key.h"
@@ -59,11 +60,15 @@ __noinline bool is_expected_source(struct __sk_buff *ctx, const struct packet *p
 {
 	__u32 identity;
 
-	if (!packet || !entry ||
-	    side_of(entry, from)->source_ifindex != source_ifindex_of(ctx, packet))
+	if (!packet || !entry)
 		return false;
-	if (packet->hook == HOOK_FROM_POD)
-		return !is_to_tunnel(packet);
+	if (is_egress_reply(packet))
+		return side_of(entry, from)->source_ifindex == SOURCE_EGRESS;
+	if (side_of(entry, from)->source_ifindex != source_ifindex_of(ctx, packet))
+		return false;
+	if (packet->hook == HOOK_FROM_POD) /* stage_egress() must see every SYN for the world */
+		return !is_to_tunnel(packet) && !(has_egress_gateway && is_syn(packet) &&
+ is_external_identity(identity_of(entry, !from)));
 	if (is_behind_host(entry, from))
 		return packet->hook == HOOK_TO_POD && is_forwarded_for_pod(ctx, packet);
 	identity = identity_of(entry, from);
@@ -156,6 +161,7 @@ static __always_inline void describe_entry(struct event_info *info, const struct
 	    .direction = entry->direction,
 	    .is_reply = entry->initiator != from,
 	    .next_hop = hop->kind,
+	    .egress_cookie = egress_path_id(*hop),
 	};
 }
 

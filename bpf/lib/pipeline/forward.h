@@ -14,6 +14,7 @@
 #include "lib/base/drop_reasons.h"
 #include "lib/base/likely.h"
 #include "lib/base/packet.h"
+#include "lib/ct/egress.h"
 #include "lib/ct/proxied.h"
 #include "lib/dns/proxy.h"
 #include "lib/emit/envoy.h"
@@ -83,6 +84,8 @@ static __always_inline int send_packet(struct __sk_buff *ctx, struct pipeline *s
 			return -DROP_TOO_BIG;
 		mark_if_direct(ctx, state);
 	}
+	if (is_egress_hop(hop) && is_too_big(ctx, packet))
+		return -DROP_TOO_BIG;
 	if (hop->kind == NEXT_HOP_POD && unlikely(hop->is_queued) &&
 	    packet->hook == HOOK_FROM_UPLINK && exceeds_veth_mtu(ctx, hop->ifindex))
 		return -DROP_TOO_BIG;
@@ -136,7 +139,7 @@ __noinline enum stage stage_forward(struct __sk_buff *ctx, struct pipeline *stat
 	if (!state)
 		return STAGE_DONE;
 	packet = &state->packet;
-	if (unlikely(state->next_hop.kind >= NEXT_HOP_PROXY) && must_reset(state))
+	if (unlikely(is_diverted(state->next_hop.kind)) && must_reset(state))
 		return drop_and_reset(ctx, state, -DROP_PROXY_RESET);
 	if (unlikely(state->next_hop.kind == NEXT_HOP_PROXY) && is_syn(packet) &&
 	    (is_over_share(&packet->source, false) || is_over_share(&packet->destination, true)))

@@ -24,6 +24,7 @@
 #include "lib/base/drop_reasons.h"
 #include "lib/base/mark.h"
 #include "lib/base/packet.h"
+#include "lib/ct/egress.h"
 #include "lib/ct/entry.h"
 #include "lib/ct/host_nat.h"
 #include "lib/ct/key.h"
@@ -101,6 +102,18 @@ static __always_inline bool replies_through_host(const struct pipeline *state,
 	const struct location *source = &state->decision.source;
 
 	return source->endpoint && !source->ifindex && old->initiator != state->ct.from;
+}
+
+/* Return true if a reply has bypassed its flow's egress gateway, or if a gateway's packet is no such
+ * reply. `old` is NULL for a new flow. */
+__noinline bool breaks_egress_path(const struct pipeline *state, const struct ct_entry *old)
+{
+	if (!state)
+		return true;
+	if (old && is_egress_flow(old) && old->initiator != state->ct.from &&
+	    is_external_identity(state->decision.source.identity))
+		return !is_egress_reply(&state->packet);
+	return is_egress_reply(&state->packet);
 }
 
 /* Account the packet to the entry of an allowed flow, before the entry is stored. */
@@ -205,6 +218,8 @@ __noinline int route_entry(struct __sk_buff *ctx, struct pipeline *state,
 	decision->routed_hop =
 	    has_routed_end(decision) ? choose_routed_hop(ctx, state, old) : NEXT_HOP_HOST;
 	fill_entry(&state->new_entry, packet, &state->ct, old, decision);
+	if (has_egress_gateway)
+		keep_egress_gateway(&state->new_entry, old);
 	if (is_translated_by_node(ctx, packet, &decision->source) && !state->new_entry.role)
 		state->new_entry.service = CT_ORIGIN_NODE;
 	return 0;
@@ -224,6 +239,8 @@ static __always_inline int build_entry(struct __sk_buff *ctx, struct pipeline *s
 	known = packet->is_known ? lookup_flow(packet, &lookup->key) : NULL;
 	old = known && continues_flow(state, known) ? known : NULL;
 	if (collides_with_service(packet, known, old) || (old && replies_through_host(state, old)))
+		return -DROP_CT_INVALID;
+	if (has_egress_gateway && breaks_egress_path(state, old))
 		return -DROP_CT_INVALID;
 	decision->proxy.is_upstream = packet->is_from_envoy;
 	if (old) {
@@ -274,6 +291,7 @@ static __always_inline enum stage reset_midway(struct __sk_buff *ctx, struct pip
 
 	if (!state->packet.is_from_envoy || !(state->packet.tcp_flags & TCP_RST))
 		return drop_and_reset(ctx, state, -DROP_PROXY_RESET);
+	state->is_untracked = true;
 	state->next_hop = next_hop_to(&decision->destination,
 				      has_routed_end(decision) ? NEXT_HOP_ROUTE : NEXT_HOP_HOST);
 	return STAGE_FORWARD;

@@ -10,6 +10,7 @@
 #include "lib/base/config.h"
 #include "lib/base/drop_reasons.h"
 #include "lib/base/packet.h"
+#include "lib/ct/egress.h"
 #include "lib/ct/entry.h"
 #include "lib/ct/host_nat.h"
 #include "lib/lb/frontend.h"
@@ -80,7 +81,7 @@ __noinline int locate_source(struct __sk_buff *ctx, const struct packet *packet,
 		begin_locating(&packet->source, source);
 		if (packet->hook == HOOK_FROM_POD)
 			verdict = locate_local_source(ctx, packet, source);
-		else if (packet->hook == HOOK_FROM_OVERLAY)
+		else if (packet->hook == HOOK_FROM_OVERLAY && !is_egress_reply(packet))
 			verdict = locate_remote(packet, source);
 		else
 			verdict = locate_other_source(ctx, packet, source);

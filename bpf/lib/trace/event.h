@@ -141,8 +141,10 @@ static __always_inline void fill_event_info(struct event *event, const struct ev
  * only its arrival counts. */
 static __always_inline void fill_encrypted(struct event *event, bool was_decrypted)
 {
+	__u32 kind = event->next_hop & HOP_KIND;
+
 	if ((wireguard_port && was_decrypted) || (encrypts && event->kind != EVENT_DROP &&
-						  (event->next_hop & HOP_KIND) == NEXT_HOP_TUNNEL))
+ (kind == NEXT_HOP_TUNNEL || kind == NEXT_HOP_EGRESS)))
 		event->next_hop |= HOP_ENCRYPTED;
 }
 

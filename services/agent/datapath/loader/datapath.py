@@ -15,6 +15,7 @@ from cilia.abi import maps
 from cilia.contracts.encryption import MAX_EXEMPT_PORTS
 from cilia.datapath.clock import TICKS_PER_SECOND
 from cilia.datapath.features import ensure_bpffs, finds_route_source, reads_kernel_context
+from cilia.datapath.map_info import open_map_info
 from cilia.datapath.migration import Migration, recover
 from cilia.datapath.objects import OBJECTS_DIR, LoadedObject, LoadOptions, load, read_map_names, read_variables
 from cilia.net.netns import own_netns_cookie
@@ -34,6 +35,8 @@ EGRESS_OBJECT: Final = "egress.o"
 DENIAL_RCODES: Final = {DnsDenial.NXDOMAIN: 3, DnsDenial.REFUSED: 5}
 PODS_SHARING_NAT: Final = 8
 """Minimum number of pods needed to fill the NAT map. It caps each pod's quota."""
+EGRESS_PATH_ENTRIES: Final = 40_960
+"""Size of cilia_egress_paths: twice what the most groups need, because old entries go last."""
 EVENT_BURST_SECONDS: Final = 4
 """Burst size of flow events, in seconds of the rate limit."""
 
@@ -51,6 +54,8 @@ def install_datapath(config: Config, devices: NodeDevices, attach: Callable[[Loa
     ensure_bpffs()
     pins = Path(config.pin_directory)
     recover(pins)
+    if not config.egress_gateway:
+        _unpin_egress_rules(pins)
     objects = load_datapath(config, devices)
     migration = Migration(objects, pins)
     try:
@@ -68,6 +73,14 @@ def install_datapath(config: Config, devices: NodeDevices, attach: Callable[[Loa
     finally:
         migration.close()
     return objects
+
+
+def _unpin_egress_rules(pins: Path) -> None:
+    """Discard the rules of an agent that had the egress gateway on, because they go stale."""
+    paths = pins / maps.EGRESS_PATHS.name
+    if paths.exists() and open_map_info(paths).max_entries > maps.EGRESS_PATHS.max_entries:
+        (pins / maps.EGRESS_RULES.name).unlink(missing_ok=True)
+        paths.unlink()
 
 
 def load_datapath(config: Config, devices: NodeDevices) -> LoadedObject:
@@ -104,6 +117,8 @@ def _load_options(config: Config, devices: NodeDevices) -> LoadOptions:
     pins.mkdir(parents=True, exist_ok=True)
     has_ipv6 = may_have_ipv6(config.pool6, pins)
     sizes = max_entries(config.maps, memory_bytes(), has_ipv6=has_ipv6) | dns_entries(config.dns)
+    if config.egress_gateway:
+        sizes[maps.EGRESS_PATHS.name] = EGRESS_PATH_ENTRIES
     return LoadOptions(
         variables=config_variables(
             config,
@@ -169,6 +184,7 @@ def config_variables(
 def _policy_variables(config: Config) -> dict[str, int]:
     rate = config.policy_deny_response_limit if config.policy_deny_response is DenyResponse.ICMP else 0
     variables = {"deny_response_rate": rate, "has_host_firewall": config.host_firewall}
+    variables["has_egress_gateway"] = config.egress_gateway
     variables["filters_frontends"] = config.host_firewall and config.host_firewall_frontends
     return {name: value for name, value in variables.items() if value}  # object_file may lack them
 

@@ -52,13 +52,17 @@ class MapSizes(Struct, frozen=True, kw_only=True):
     """Number of entries in the map of destination networks that are not masqueraded. If 0, the map
     has 512,000 entries.
     """
+    egress_rules: int = 0
+    """Number of entries in the map of egress gateway rules. A selected pod takes one for each CIDR
+    of its policies. If 0, the map has 512,000 entries.
+    """
 
     def __post_init__(self) -> None:
         if not 0 <= self.memory_share <= 0.5:
             refuse("maps.memory_share", self.memory_share, "must be a fraction of the memory, 0 to 0.5")
         if not 0 < self.flow_share <= 1:
             refuse("maps.flow_share", self.flow_share, "must be a fraction of the free entries, above 0 and up to 1")
-        for name in ("nat", "endpoints", "ipcache", "policy", "non_masquerade"):
+        for name in ("nat", "endpoints", "ipcache", "policy", "non_masquerade", "egress_rules"):
             check_range(f"maps.{name}", getattr(self, name), 0, MAX_MAP_ENTRIES, "entries")
         for name in ("conntrack", "most_entries"):
             check_range(f"maps.{name}", getattr(self, name), 0, TableLimit.MAX_SLOTS, "entries")

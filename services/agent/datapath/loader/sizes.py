@@ -70,6 +70,7 @@ def max_entries(sizes: MapSizes, total_bytes: int, *, has_ipv6: bool = True) -> 
         maps.ENDPOINTS.name: sizes.endpoints and sizes.endpoints + HEALTH_ENTRIES,
         maps.IPCACHE.name: sizes.ipcache,
         maps.POLICY.name: sizes.policy,
+        maps.EGRESS_RULES.name: sizes.egress_rules,
     }
     return {name: size for name, size in wanted.items() if size}
 

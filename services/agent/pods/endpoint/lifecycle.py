@@ -470,7 +470,7 @@ class EndpointLifecycle:
             raise linked
         if isinstance(published, BaseException):
             raise published
-        pod = replace(linked, identity=published.endpoint.identity)
+        pod = replace(linked, identity=published.endpoint.identity, ignored_labels=published.ignored_labels)
         parts.holds.begin(pod, published.revision)
         self.save_record(pod)
         self.add_to_maps(pod)
@@ -495,7 +495,7 @@ class EndpointLifecycle:
 
         On failure or cancellation, the pod keeps its previous state and its row is republished.
         """
-        pod = replace(pod, identity=published.endpoint.identity)
+        pod = replace(pod, identity=published.endpoint.identity, ignored_labels=published.ignored_labels)
         self.save_record(pod)
         if pod.identity != known.identity:
             self._parts.policy.ensure(pod.identity)

@@ -69,6 +69,8 @@ class Pod(Struct, frozen=True, kw_only=True):
     """The container's Docker networks."""
     is_unready: bool = False
     """The pod is a gateway's replica that must get no new connections."""
+    ignored_labels: tuple[str, ...] = ()
+    """Those of ``labels`` that are not part of the identity."""
 
     @property
     def dns_names(self) -> tuple[str, ...]:

@@ -1,0 +1,1 @@
+"""Tests of the egress gateway at the node of a pod."""

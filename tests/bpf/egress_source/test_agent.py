@@ -1,0 +1,162 @@
+"""Tests the classification of pods and the fail-over, with the real programs and probes."""
+
+import asyncio
+import socket
+from ipaddress import ip_network
+
+import pytest
+from msgspec.structs import replace
+from scapy.layers.inet import TCP
+from scapy.layers.l2 import Ether
+
+from cilia.abi import maps
+from cilia.abi.enums import DropReason
+from cilia.contracts.tables import PrefixRow
+from laboratory.datapath import rig
+from laboratory.datapath.packets import sent, udp
+from services.agent.egress.source.resets import build_keepalive
+from tests.bpf.egress_source.site import MAX_RULES, SECONDS, policy, record_of, until
+
+NO_GATEWAY = DropReason.NO_EGRESS_GATEWAY
+ipv4_only = pytest.mark.parametrize("scene", ["IPv4"], indirect=True)
+
+
+def replace_client(site, endpoint, app="web"):
+    site.pods.put(record_of(pod := site.client._replace(id=endpoint), app))
+    site.node.add_pod(pod)
+    site.node.renew(pod.address)
+
+
+async def test_new_pod_reaches_only_the_cluster_until_policies_are_complete(site, scene):
+    assert site.way() == "direct", "a pod that ran before the feature was turned on"
+    await site.apply(is_complete=False)
+    replace_client(site, 9)
+    assert (site.way("A"), site.way(port=1, to=scene.neighbour)) == (NO_GATEWAY, "direct")
+    await site.apply(policy("one"))
+    assert site.way("A") == "one"
+
+
+@ipv4_only
+async def test_first_packet_of_new_pod_waits_for_no_loop_and_no_probe(site):
+    site.publish(policy("one", "two"))
+    replace_client(site, 9)
+    assert site.way() == "one"
+
+
+@ipv4_only
+async def test_relabelled_pod_changes_its_rules_together_with_its_identity(site):
+    await site.apply(policy("one"))
+    site.pods.put(record_of(relabelled := site.client._replace(identity=2000), "db"))
+    await site.apply(policy("one"))
+    assert (site.way(), site.report().endpoints) == ("one", 1)
+    site.node.add_pod(relabelled)
+    site.node.renew(relabelled.address)
+    assert (site.way("A"), site.way(port=1)) == ("one", "direct")
+
+
+@ipv4_only
+async def test_label_outside_the_identity_selects_no_pod(site):
+    await site.apply(policy("one"))
+    site.pods.put(replace(record_of(site.client), ignored_labels=("k8s:app=web",)))
+    assert site.way() == "direct"
+
+
+async def test_failover_to_another_address_resets_tcp_and_moves_udp(site):
+    await site.apply(policy("one", "two"))
+    datagram = udp(site.client, site.server, 7, 7)
+    assert (site.way(), site.way_of(datagram)) == ("one", "one")
+    await site.fail("one")
+    assert (site.way("A"), site.way_of(datagram), site.way(port=1)) == ("reset", "two", "two")
+    await site.fail()
+    assert (site.way("A", 1), site.way(port=2)) == ("two", "one")
+
+
+@ipv4_only
+async def test_without_any_gateway_new_flows_are_dropped_and_old_ones_wait(site):
+    await site.apply(policy("one", "two"))
+    assert site.way() == "one"
+    await site.fail("one", "two")
+    assert (site.way("A"), site.way(port=1)) == ("one", NO_GATEWAY)
+    assert "partner drops new flows" in "".join(site.agent.warnings())
+    await site.apply(policy())
+    assert site.way(port=1) == NO_GATEWAY
+
+
+@ipv4_only
+@pytest.mark.parametrize(("announce", "drained", "removed"), [("", "one", "reset"), ("l2", "two", "one")])
+async def test_connection_leaves_drained_or_removed_gateway_only_with_its_address(site, announce, drained, removed):
+    await site.apply(policy("one", "two", announce=announce))
+    assert site.way() == "one"
+    await site.apply(policy("one", "two", announce=announce, draining="one"))
+    assert (site.way("A"), site.way(port=1)) == (drained, "two")
+    await site.apply(policy("one", announce=announce, draining="one"))
+    assert site.way("A", 1) == removed
+    await site.apply()
+    assert (site.way("A"), site.way(port=2)) == ("reset", "direct")
+
+
+@ipv4_only
+async def test_restart_without_control_plane_keeps_state_and_still_fails_over(site):
+    server = rig.Pod("198.51.100.9", rig.WORLD)
+    site.prefixes.rows.return_value = {f"{server.address}/32": PrefixRow(1 << 24, is_api_server=True)}
+    site.prefixes.complete = True
+    await until(lambda: site.prefixes.rows.called)
+    await site.apply(policy("one", "two"))
+    await site.fail("one")
+    assert site.way() == "two"
+    await site.stop()
+    site.start()
+    assert site.way(port=1) == "two"
+    await site.apply(policy("one", "two"), is_complete=False)
+    assert (site.way("A"), site.way(port=2), site.way(port=3, to=server)) == ("two", "two", "direct")
+    await site.fail("two")
+    assert site.way(port=4) == "one"
+
+
+@ipv4_only
+async def test_pod_whose_rules_do_not_fit_cannot_leave(site):
+    many = tuple(map(str, ip_network("198.18.0.0/24")))[:MAX_RULES]
+    site.publish(policy("one", excluded=many))
+    await until(lambda: "shop/pod1 cannot leave the cluster" in "".join(site.report().obstacles))
+    assert site.way() == NO_GATEWAY
+    await site.apply(policy("one"))
+    assert site.way() == "one"
+
+
+@ipv4_only
+async def test_deleted_pod_leaves_no_rules_and_emptied_maps_are_repaired(site):
+    await site.apply(policy("one"))
+    count = site.agent.map_entries()[maps.EGRESS_RULES.name]
+    before, pod = count(), record_of(rig.B._replace(id=9))
+    site.pods.put(pod)
+    site.pods.put(replace(pod, disconnecting=True))
+    await until(lambda: count() == before)
+    for layout in (maps.EGRESS_RULES, maps.EGRESS_PATHS):
+        with site.node.objects.map(layout) as table:
+            rig.empty(table)
+    assert [bool((await site.agent.check_drift())[0].differences) for _ in range(2)] == [True, False]
+    assert site.way() == "one"
+
+
+async def test_keepalive_is_a_valid_segment_just_below_the_window(site):
+    assert site.way("A") == "direct"
+    flow = site.node.flow6() if site.family == 6 else site.node.flow()
+    segment = TCP(sport=80, dport=40000, flags="A", seq=0xFFFF_FFFF, window=0xFFFF)
+    wanted = sent(site.server, site.client, segment, b"", **{"id": 0} if site.family == 4 else {})
+    assert build_keepalive(*flow) == bytes(Ether(wanted))[12:]
+
+
+@ipv4_only
+async def test_socket_that_only_waits_for_data_is_reset_when_its_gateway_fails(site):
+    await site.apply(policy("one", "two"))
+    with site.network.pod.inside():
+        client = socket.socket(type=socket.SOCK_STREAM | socket.SOCK_NONBLOCK)
+    with client:
+        client.connect_ex((rig.W.address, 80))
+        await until(lambda: site.received)
+        gateway, syn = site.received[0]
+        site.inject(sent(rig.W, rig.B, TCP(sport=80, dport=syn.sport, flags="SA", ack=syn.seq + 1), b""))
+        await until(lambda: site.received[-1][1][TCP].flags == "A")
+        await site.fail(gateway)
+        with pytest.raises(ConnectionResetError):
+            await asyncio.wait_for(asyncio.get_running_loop().sock_recv(client, 1), SECONDS)
