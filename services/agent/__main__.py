@@ -5,7 +5,7 @@ It then supervises the loops of those subsystems (:mod:`services.agent.subsystem
 
 import asyncio
 from collections.abc import Callable, Iterator
-from contextlib import AsyncExitStack, closing
+from contextlib import AsyncExitStack, closing, suppress
 from functools import partial
 from itertools import chain
 from pathlib import Path
@@ -23,6 +23,7 @@ from services.agent.config import Config
 from services.agent.datapath.conntrack.subsystem import ConntrackSubsystem
 from services.agent.datapath.drift.subsystem import DriftSubsystem
 from services.agent.datapath.kernel import Kernel, open_kernel
+from services.agent.egress.saved import policies_file
 from services.agent.lb.announced_addresses import AnnouncementsSubsystem
 from services.agent.lb.balancer.subsystem import BalancerSubsystem
 from services.agent.lb.bgp.subsystem import BgpSubsystem
@@ -207,6 +208,8 @@ def _open_egress(
 ) -> None:
     """Open the egress gateway's subsystems. They are imported only if the feature is on."""
     if not config.egress_gateway:
+        with suppress(OSError):  # it would be outdated when the feature returns
+            policies_file(config.state_directory).unlink()
         return
     from services.agent.egress.address.speaker import KernelClaims
     from services.agent.egress.address.subsystem import FloatingAddresses

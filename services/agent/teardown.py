@@ -36,6 +36,7 @@ from services.agent.datapath.loader.encryption import PLAN_FILE
 from services.agent.datapath.loader.host_hooks import OFF_FILE, drop_host_hooks
 from services.agent.datapath.loader.socket_hooks import OWN_MAPS
 from services.agent.datapath.netlink.worker import open_worker
+from services.agent.egress.saved import policies_file
 from services.agent.lb.bgp.speaker import remove_bgp
 from services.agent.monitoring.node_health.link import HEALTH_DEVICE
 from services.agent.monitoring.node_health.rollout import BASELINE_FILE
@@ -123,6 +124,7 @@ def _tear_down(config: Config) -> None:
         with suppress(NetlinkError):  # its process may be deleting the link too
             _remove_devices(device)
     shutil.rmtree(endpoints, ignore_errors=True)
+    policies_file(config.state_directory).unlink(missing_ok=True)
     of_firewall = FIREWALL_FILE, COPIES_FILE, OFF_FILE
     for name in (RELEASES_FILE, OWNERS_FILE, CHECKPOINT_FILE, SOURCES_FILE, BASELINE_FILE, *of_firewall):
         endpoints.with_name(name).unlink(missing_ok=True)
