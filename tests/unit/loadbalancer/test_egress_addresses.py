@@ -77,7 +77,7 @@ def test_conditions_name_an_address_that_no_gateway_or_two_gateways_announce(wor
         responses = {node: EgressStatus(served={group: ServedGroup()}, **own) for node, own in fields.items()}
         return {
             each.type: each.message
-            for each in policy_conditions(row, responses, disabled="", overlap="")
+            for each in policy_conditions(row, responses, disabled="", overlap="", remarks=())
             if each.is_problem
         }
 
