@@ -156,6 +156,15 @@ def test_gateway_guide_example_routes_an_external_request_to_the_catalog(shell, 
     assert "ALLOWED" in shown
 
 
+def test_egress_gateway_guide_example_names_the_gateway_in_every_tool(shell):
+    shell.save("partner.yaml", example("guides/egress-gateway.md", "Example"))
+    shown = shell.run(example("guides/egress-gateway.md", "Example", 1))
+    assert "bytes from 198.51.100.10" in shell.responses
+    assert "via egress gateway node2 as 172.31.0.200" in shown
+    assert "sends shop/web through node2 as 172.31.0.200 (standby: node3)" in shown
+    assert "partner node2 172.31.0.200 l2 active node1 partner node3 172.31.0.200 l2 standby" in shown
+
+
 def test_pod_in_documented_example_has_tunnel_mtu_and_is_masqueraded(shell):
     shell.run(example("guides/hosts.md", "Example"))
     assert "mtu 1450 " in shell.responses
