@@ -11,7 +11,16 @@ from cilia.client.formatting import join_few
 from cilia.client.service_names import as_address
 from cilia.client.session import Session
 from cilia.contracts.agent import LocalEndpoint
-from cilia.contracts.egress import AGENT_EGRESS, EGRESS_NODES, AskEgress, EgressPolicy, EgressStatus, ServedGroup
+from cilia.contracts.egress import (
+    AGENT_EGRESS,
+    EGRESS_NODES,
+    AskEgress,
+    EgressPolicy,
+    EgressStatus,
+    GatewayGroup,
+    ServedGroup,
+    UsedGroup,
+)
 from cilia.contracts.explanations import EgressPath, Explained, Side, VerdictReason
 from cilia.contracts.ids import NodeName
 from cilia.contracts.tables import PREFIXES
@@ -19,6 +28,7 @@ from cilia.egress.matching import Selection, match, select
 from cilia.errors import NoResponders, Refused, Unavailable
 
 NO_GATEWAY = "no-egress-gateway"
+NAT_PROTOCOLS = ("TCP", "UDP", "ICMP", "ICMPV6")
 
 
 @dataclass(slots=True)
@@ -41,6 +51,9 @@ class EgressPaths:
             self.session.reporter.warn(f"failed to look up the flow's egress gateway: {error}")
             self._policies = {}
             return explained
+        if explained.protocol.upper() not in NAT_PROTOCOLS:
+            problem = f"gateways do not pass {explained.protocol}"
+            paths = [each if each.drop else replace(each, drop="nat-protocol", problem=problem) for each in paths]
         side = explained.egress
         if cause := next((each.drop for each in paths if each.drop), ""):
             side = Side(side.direction, side.subject, False, VerdictReason.PROHIBITED, blocked_by=cause)
@@ -71,7 +84,7 @@ class EgressPaths:
     async def _trace(self, pod: str, node: NodeName, selection: Selection, destination: str) -> EgressPath:
         path, group = EgressPath(pod, selection.policy.name), selection.group
         if group is None:
-            return replace(path, drop=NO_GATEWAY, problem=f"the labels of {node} are not known yet")
+            return replace(path, drop=NO_GATEWAY, problem=f"its labels or those of {node} are not known yet")
         used = (await self._report_of(node)).used.get(group.id)
         if used is None:
             return replace(path, problem=f"the agent of {node} reports no gateway for it")
@@ -80,14 +93,23 @@ class EgressPaths:
         if not used.gateway:
             names = join_few(each.name for each in group.nodes)
             return replace(path, drop=NO_GATEWAY, problem=f"{node} gets no response from {names}")
-        served = (await self._report_of(NodeName(used.gateway))).served.get(group.id, ServedGroup())
-        addresses, is_ipv6 = served.addresses or group.addresses, ":" in destination
-        address = next((each for each in addresses if (":" in each) == is_ipv6), "")
-        standbys = tuple(each for each in used.responding if each != used.gateway)
-        path = replace(path, gateway=used.gateway, address=address, standbys=standbys)
-        if addresses and not address:
-            return replace(path, drop=NO_GATEWAY, problem=f"{used.gateway} has no IPv{6 if is_ipv6 else 4} address")
-        return path
+        usable = await self._find_usable(group, used, is_ipv6=":" in destination)
+        if not usable:
+            return replace(path, drop=NO_GATEWAY, problem=f"{used.gateway} has no address of that IP family")
+        gateway, *standbys = usable
+        return replace(path, gateway=gateway, address=usable[gateway], standbys=tuple(standbys))
+
+    async def _find_usable(self, group: GatewayGroup, used: UsedGroup, *, is_ipv6: bool) -> dict[str, str]:
+        """Return the gateways of one IP family in the order of their use, with their addresses."""
+        usable: dict[str, str] = {}
+        for node in sorted(group.nodes, key=lambda each: (each.name != used.gateway, each.is_draining)):
+            if node.name in (used.gateway, *used.responding):
+                served = (await self._report_of(node.name)).served.get(group.id, ServedGroup())
+                addresses = served.addresses or group.addresses
+                address = next((each for each in addresses if (":" in each) == is_ipv6), "")
+                if address or not addresses:  # without its agent, a gateway works with an unknown address
+                    usable[node.name] = address
+        return usable
 
     async def _read_policies(self) -> list[EgressPolicy]:
         if self._policies is None:

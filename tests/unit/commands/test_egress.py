@@ -64,7 +64,7 @@ def allow(request) -> Explained:
         Side(Direction.EGRESS, "shop/web", True, VerdictReason.OPEN),
         Side(Direction.INGRESS, server, True, VerdictReason.NOT_ENFORCED),
     )
-    return Explained("shop/web", server, "TCP", 443, True, *sides)
+    return Explained("shop/web", server, request.port.partition("/")[2] or "TCP", 443, True, *sides)
 
 
 def script(cluster: FakeCluster, *responding: str, text: str = policy(), **served: ServedGroup) -> None:
@@ -102,7 +102,7 @@ def script(cluster: FakeCluster, *responding: str, text: str = policy(), **serve
         (policy(egressIP=""), ("node3",), PARTNER, "", f"through node3 as {ADDRESS} (no standby)"),
         (policy(), (), PARTNER, "no-egress-gateway", "node1 gets no response from node2, node3"),
         (NO_NODE, (), PARTNER, "no-egress-gateway", "no node matches 'egress in (typo)'"),
-        (policy(), ("node2",), "2001:db8::1", "no-egress-gateway", "node2 has no IPv6 address"),
+        (policy(), ("node2",), "2001:db8::1", "no-egress-gateway", "node2 has no address of that IP family"),
         (policy(), (), "203.0.113.1", "", ""),
         (policy(), (), "169.254.1.1", "", ""),
         (policy(zone="b"), (), PARTNER, "", ""),
@@ -114,6 +114,12 @@ def test_explain_names_the_egress_gateway_in_use_or_the_drop(cluster, text, resp
     run = cluster.run("policy", "explain", "shop/web", destination, "443", "--expect", "allowed", "-o", "json")
     assert (run.code, run.err, run.json["egress"]["blocked_by"]) == (bool(drop), "", drop)
     assert [note in each for each in run.json["egress"]["notes"]] == [True] * bool(note)
+
+
+def test_explain_chooses_the_gateway_by_ip_family_and_knows_its_protocols(cluster):
+    script(cluster, "node2", "node3", text=policy(egressIP=""), node3=ServedGroup((ADDRESS, "2001:db8::3")))
+    assert "through node3 as 2001:db8::3 (no standby)" in cluster.run("explain", "shop/web", "2001:db8::1", "443").out
+    assert "(nat-protocol)" in cluster.run("explain", "shop/web", PARTNER, "443/SCTP").out
 
 
 def test_explain_warns_if_it_cannot_read_the_egress_gateway_policies(cluster):
