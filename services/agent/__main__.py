@@ -222,7 +222,8 @@ def _open_egress(
 
     policies = EgressPolicies(bus, config.node, config.state_directory)
     add(policies)
-    add(EgressSource(config, kernel, find(NodeSubsystem), find(EndpointSubsystem), policies))
+    add(source := EgressSource(config, kernel, find(NodeSubsystem), find(EndpointSubsystem), policies))
+    find(FlowSubsystem).follow_egress(source.gateway_of)
     add(gateway := EgressGateway(config, kernel, policies, find(ConntrackSubsystem).gc))
     claims = KernelClaims(lambda: gateway.maps.claims if gateway.maps else None)
     bgp, events = find(BgpSubsystem), find(EventSubsystem).log

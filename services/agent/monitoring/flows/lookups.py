@@ -98,6 +98,8 @@ class NameLookup:
         self._is_dual_stack = False
         self.host_version: Callable[[], Identity] = lambda: NO_VERSION
         """Returns the version of the host policy that the node enforces."""
+        self.gateway_of: Callable[[int, int], tuple[str, str] | None] = lambda *_: None
+        """Returns the egress gateway and its address, given a path ID and an IP version."""
 
     async def sync_pods(self, events: Sequence[Event]) -> int:
         """Wait for pod changes that preceded events; return a number that changes with any pod."""
@@ -249,6 +251,10 @@ class NameLookup:
         if not is_seen:
             return BackendServices(found)
         return BackendServices(found, ENVOY_PORTS) if event.protocol == socket.IPPROTO_TCP else None
+
+    def egress_gateway(self, event: Event) -> tuple[str, str]:
+        """Return the node and the address of an event's egress gateway; empty if unknown."""
+        return self.gateway_of(event.egress_cookie, event.family) or ("", "")
 
     def device(self, index: int) -> str:
         """Return the name of a device of the node; empty if it is unknown."""

@@ -33,6 +33,7 @@ NEXT_HOPS: Final[dict[int, str]] = {
     NextHopKind.ROUTE: "uplink",
     NextHopKind.PROXY: "proxy",
     NextHopKind.RESET: "reset",
+    NextHopKind.EGRESS: "overlay",
 }
 POLICY_DROP_REASONS: Final = (
     DropReason.POLICY_DENIED,
@@ -103,6 +104,10 @@ class NameResolver(Protocol):
         """Return the Services that an event's client may have called, if there are any."""
         ...
 
+    def egress_gateway(self, event: Event) -> tuple[str, str]:
+        """Return the node and the address of an event's egress gateway; empty if unknown."""
+        ...
+
     def device(self, index: int) -> str:
         """Return the name of a device of the node; empty if it is gone."""
         ...
@@ -140,6 +145,8 @@ def context_of(event: Event, node: NodeName, clock: UnixClock, names: NameResolv
     dropped = event.kind == EventKind.DROP
     is_evaluated = event.kind == EventKind.VERDICT or event.reason in POLICY_DROP_REASONS
     sides = split_by_direction(event)
+    uses_gateway = not dropped and event.next_hop & HopBits.KIND == NextHopKind.EGRESS
+    gateway, egress_address = names.egress_gateway(event) if uses_gateway else ("", "")
     return Flow(
         time_ns=clock.unix_ns(event.time_ns),
         node=node,
@@ -168,7 +175,9 @@ def context_of(event: Event, node: NodeName, clock: UnixClock, names: NameResolv
         match=match_of(event) if is_evaluated else PolicyMatch.NONE,
         egress=_egress_verdict(names, *sides) if is_evaluated and len(sides) > 1 else None,
         next_hop="" if dropped else NEXT_HOPS.get(event.next_hop & HopBits.KIND, ""),
-        encrypted=bool(event.next_hop & HopBits.ENCRYPTED),
+        encrypted=bool(event.next_hop & HopBits.ENCRYPTED) and gateway != node,
+        egress_gateway=gateway,
+        egress_address=egress_address,
     )
 
 

@@ -114,6 +114,10 @@ class FlowSubsystem(Subsystem):
         """Name the node's default denials by its enforced version, and record no guarded flow."""
         self._lookup.host_version, self._guards = subject, guards
 
+    def follow_egress(self, gateway_of: Callable[[int, int], tuple[str, str] | None]) -> None:
+        """Name the egress gateways of flows, by the path ID and the IP version of their events."""
+        self._lookup.gateway_of = gateway_of
+
     def warnings(self) -> Iterable[str]:
         """Return a warning while a DNS server under a DNS rule is silent."""
         yield self._reader.unanswered.warning(time.monotonic_ns(), self._dns_caches.count_unanswered)

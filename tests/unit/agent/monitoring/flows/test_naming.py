@@ -3,7 +3,7 @@ from functools import partial
 
 import pytest
 
-from cilia.abi.enums import DropReason
+from cilia.abi.enums import DropReason, HopBits, NextHopKind
 from cilia.abi.structs import Event
 from cilia.contracts.flow_events import Flow
 from cilia.contracts.ids import NodeName
@@ -40,6 +40,9 @@ class PlainNames:
 
     def backend_services(self, event: Event) -> None:
         return None
+
+    def egress_gateway(self, event: Event) -> tuple[str, str]:
+        return f"node{event.egress_cookie}", "192.0.2.10"
 
     def device(self, index: int) -> str:
         return f"eth{index}"
@@ -154,6 +157,18 @@ async def test_batch_flow_enrichment_equals_enriching_each_event_alone(monkeypat
         monkeypatch.setattr(UnixClock, "now", partial(UnixClock, offset))
         alone = [event_to_flow(each, NodeName("node1"), UnixClock(offset), NAMES) for each in events]
         assert (await namer.name(b"".join(map(Event.pack, events)), [0] * 7, UnixClock.now()))[1] == alone
+
+
+async def test_flow_names_its_egress_gateway_and_is_encrypted_only_towards_another_node() -> None:
+    remote = event()._replace(next_hop=NextHopKind.EGRESS | HopBits.ENCRYPTED, egress_cookie=2)
+    events = remote, remote._replace(egress_cookie=1), remote._replace(next_hop=NextHopKind.POD)
+    namer = EventNamer(NodeName("node1"), NAMES, lambda: 0.0)
+    _, flows = await namer.name(b"".join(map(Event.pack, events)), range(3), UnixClock.now())
+    assert [(each.next_hop, each.egress_gateway, each.egress_address, each.encrypted) for each in flows] == [
+        ("overlay", "node2", "192.0.2.10", True),
+        ("overlay", "node1", "192.0.2.10", False),
+        ("pod", "", "", False),
+    ]
 
 
 def test_flow_has_service_name_only_if_datapath_event_has_service_address() -> None:
