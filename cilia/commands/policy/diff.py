@@ -15,7 +15,13 @@ from msgspec import structs
 from cilia.client.formatting import count, format_time, join_few
 from cilia.commands.arguments import Parsers, add_namespace, add_output, add_repeatable, command
 from cilia.commands.output import Output, inform
-from cilia.commands.policy.egress_changes import DiffManifests, egress_name, print_source_changes, split_policies
+from cilia.commands.policy.egress_changes import (
+    DiffManifests,
+    egress_name,
+    print_source_changes,
+    split_policies,
+    summarise_source_changes,
+)
 from cilia.commands.policy.files import add_file_options, read_files
 from cilia.commands.policy.names import find_named
 from cilia.commands.policy.recorded import RecordedInput, add_flow_options, with_recorded
@@ -65,7 +71,7 @@ def add_subcommands(subcommands: Parsers) -> None:
         "show the recorded flows whose verdict a policy change would alter",
         "  cilia policy diff -f new.yaml\n"
         "  cilia policy diff --delete shop/db --delete shop/web\n"
-        "  cilia policy diff --delete cegp/partner  # an egress gateway policy\n"
+        "  # an egress gateway policy:\n  cilia policy diff --delete cegp/partner\n"
         "  # without a cluster:\n  cilia policy diff --flows flows.json --policies now/ -f new.yaml\n\n"
         "exit codes: 0 no verdict change matches --fail-on, 1 at least one does, 2 invalid input\n",
     )
@@ -123,6 +129,8 @@ def run_diff(arguments: argparse.Namespace, recorded: RecordedInput) -> int:
             print_diff(arguments.output, found)
         if egress_puts or egress_removes:
             print_source_changes(arguments.output, found.source_changes)
+    for text in summarise_source_changes(found.source_changes):  # the web page shows these too
+        inform(text)
     return int(arguments.fail_on.is_met(found) or (arguments.require_certain and bool(found.uncertain)))
 
 

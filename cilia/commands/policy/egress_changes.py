@@ -1,6 +1,6 @@
 """Shows in ``policy diff`` and in dry runs how egress gateway policies change recorded flows."""
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from typing import Final
 
 from cilia.balancing.parse import parse_object, parse_objects
@@ -9,7 +9,7 @@ from cilia.client.formatting import count, join_few
 from cilia.client.session import Session
 from cilia.commands.grammar import OBJECT_KINDS
 from cilia.commands.observe.record import fetch_flows, find_pods_of
-from cilia.commands.output import Output, inform, warn
+from cilia.commands.output import Output, warn
 from cilia.contracts.egress import EGRESS_NODES, EgressPolicy, EgressPolicySpec
 from cilia.contracts.flows import RECORDER_FLOWS, ListFlows, RecordedFlow
 from cilia.contracts.names import workload_of
@@ -84,21 +84,25 @@ async def find_source_changes(session: Session, changes: Sequence[PolicyChange])
         return []
     _, puts = split_policies({each.key: parse_objects(each.after)[0].spec for each in own if each.after})
     removes = [egress_name(each.key) for each in own if each.action is ChangeAction.DELETED]
-    found, warnings = compare_sources(merge_flows(flows), state, puts.values(), removes), []
-    for is_dropped, effect in ((True, "drop"), (False, "alter the source address of")):
-        if some := [each for each in found if each.is_dropped is is_dropped]:
+    found = compare_sources(merge_flows(flows), state, puts.values(), removes)
+    return [f"{text}; 'cilia policy diff' has the details" for text in summarise_source_changes(found)]
+
+
+def summarise_source_changes(changes: Sequence[SourceChange]) -> Iterator[str]:
+    """Yield a sentence about the flows that would be dropped, and one about the others."""
+    for is_dropped, effect in (
+        (True, "leave no egress gateway or address for"),
+        (False, "alter the source address of"),
+    ):
+        if some := [each for each in changes if each.is_dropped is is_dropped]:
             names = join_few(f"{each.source} -> {each.destination} {each.port}/{each.protocol}" for each in some)
-            advice = "'cilia policy diff' has the details"
-            warnings.append(f"the change would {effect} {count(len(some), 'recorded flow')}: {names}; {advice}")
-    return warnings
+            yield f"the change would {effect} {count(len(some), 'recorded flow')}: {names}"
 
 
 def print_source_changes(output: Output, changes: Sequence[SourceChange]) -> None:
-    """Print the flows that would leave the cluster differently, with a summary."""
+    """Print the flows that would leave the cluster differently."""
     columns = ("source", "destination", "port", "count", "leaves from", "would leave from", "because of")
     output.table(columns, [*map(_row, changes)], empty="no recorded flow changes its source address", extra=("count",))
-    if dropped := sum(each.is_dropped for each in changes):
-        inform(f"{count(dropped, 'flow')} newly dropped, for lack of a gateway node or of an address of that IP family")
 
 
 def _row(change: SourceChange) -> tuple[object, ...]:

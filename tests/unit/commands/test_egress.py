@@ -172,6 +172,7 @@ def test_policy_diff_lists_the_flows_whose_source_address_changes(cluster, words
     run = cluster.run("policy", "diff", *words.split(), "-o", "json", text=text)
     found = [(each["destination"], *each["old_sources"], *each["new_sources"]) for each in run.json["source_changes"]]
     assert (run.code, found) == (code, [(PARTNER, ADDRESS, source)] * bool(source))
+    assert (f"1 recorded flow: shop/web -> {PARTNER}" in run.err) is bool(source)
 
 
 def test_policy_diff_compares_egress_gateway_policies_without_a_cluster(cilia, tmp_path):
