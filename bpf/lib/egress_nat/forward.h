@@ -3,6 +3,7 @@
 #pragma once
 
 #include <linux/bpf.h>
+#include <linux/pkt_cls.h>
 #include <stdbool.h>
 #include <bpf/bpf_helpers.h>
 
@@ -56,16 +57,19 @@ __noinline int find_client(struct __sk_buff *ctx, struct egress_nat_context *nat
 /* Check a pod's packet that has no mapping, and describe a new one; returns 0 or a verdict. */
 __noinline int admit_client(struct egress_nat_context *nat)
 {
+	const struct egress_nat_group *group = nat ? served_group(nat->group) : NULL;
 	const struct packet *packet;
 	__be32 node;
 
-	if (!nat)
-		return -DROP_INVALID_PACKET;
+	if (!group)
+		return -DROP_NO_EGRESS_IP;
 	packet = &nat->packet;
 	node = node_at(packet->tunnel);
 	if (!node || node != node_of_pod(&packet->source))
 		return -DROP_UNKNOWN_SENDER;
-	if (!nat->exit.is_ready)
+	/* find_client() may have read an entry that the agent was reusing for another group. */
+	if (!nat->exit.is_ready ||
+	    !is_same_address(&nat->exit.address, &exit_for(group, &packet->source)->address))
 		return -DROP_NO_EGRESS_IP;
 	if (!can_masquerade(packet))
 		return -DROP_NAT_PROTOCOL;

@@ -7,6 +7,7 @@
 #include <stdbool.h>
 #include <bpf/bpf_helpers.h>
 
+#include "lib/base/barrier.h"
 #include "lib/egress_nat/maps.h"
 #include "lib/nat/mapping.h"
 #include "lib/parse/l4.h"
@@ -70,7 +71,10 @@ __noinline bool is_reservation_lost(const struct nat_key *reply)
 {
 	const struct nat_entry *entry = reply ? lookup_nat(reply) : NULL;
 
-	return entry && (!entry->is_node || entry->checked != entry->number);
+	if (!entry || (entry->is_node && entry->checked == entry->number))
+		return false;
+	memory_barrier(); /* a renewal frees the entry, which another key may have reused since */
+	return lookup_nat(reply) == entry && is_entry_of(entry, reply);
 }
 
 static __always_inline void make_client_key(struct nat_key *key,

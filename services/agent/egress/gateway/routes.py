@@ -6,6 +6,7 @@ that have their own routes.
 
 import socket
 from collections.abc import Iterator, Mapping, Sequence
+from contextlib import suppress
 from dataclasses import replace
 from ipaddress import ip_address, ip_network
 from itertools import islice
@@ -55,7 +56,9 @@ def _samples(address: str, cidrs: Sequence[str]) -> Iterator[str]:
 
 
 def _has_route(source: str, destination: str) -> bool:
-    with socket.socket(socket.AF_INET6 if ":" in source else socket.AF_INET, socket.SOCK_DGRAM) as lookup:
+    family = socket.AF_INET6 if ":" in source else socket.AF_INET
+    with suppress(OSError), socket.socket(family, socket.SOCK_DGRAM) as lookup:
         lookup.setsockopt(socket.IPPROTO_IP, socket.IP_TRANSPARENT, 1)  # the address may be floating
         lookup.bind((source, 0))
         return not lookup.connect_ex((destination, 9))  # sends nothing
+    return False

@@ -1,0 +1,83 @@
+"""A gateway's choice of address, device and ports."""
+
+from ipaddress import ip_address
+
+import pytest
+
+from cilia.contracts.egress import GatewayGroup, GatewayNode
+from cilia.errors import BadConfig
+from services.agent.base.address import parse_packed
+from services.agent.config import Config
+from services.agent.datapath.netlink.addresses import DeviceAddress
+from services.agent.egress.gateway.desired import is_ready, plan_group
+from services.agent.egress.gateway.host import Host
+
+NODES = tuple(GatewayNode(f"gw{each}", f"192.0.2.{each}") for each in (1, 2, 3))
+HOST = Host(
+    names={1: "lo", 2: "eth0", 3: "eth1", 4: "tun0", 5: "eth2"},
+    addresses=[
+        *(
+            DeviceAddress(ip_address(each).packed, 24, device)
+            for device, each in enumerate(["198.51.100.1", "192.0.2.1", "203.0.113.1", "10.8.0.1", "10.9.0.1"], 1)
+        ),
+        *(DeviceAddress(ip_address(f"2001:db8::{age}").packed, 64, 2, is_transient=age == 3) for age in (1, 2, 3)),
+    ],
+    carriers={2: True, 3: True, 5: False},
+    holders={1},
+    default_devices={4: 2, 6: 2},
+    main_uplink=2,
+    nat_ports=(1024, 29_999),
+)
+
+
+def plan(node="gw1", families=(4,), **fields):
+    return plan_group(GatewayGroup(1, NODES, **fields), HOST, node=node, families=families)
+
+
+@pytest.mark.parametrize(
+    ("fields", "address", "device", "is_bound"),
+    [
+        ({}, "192.0.2.1", 2, False),
+        ({"interface": "eth1"}, "203.0.113.1", 3, True),
+        ({"egress_ipv4": "198.51.100.1"}, "198.51.100.1", 2, False),
+        ({"egress_ipv4": "203.0.113.9", "announce": "l2"}, "203.0.113.9", 3, True),
+        ({"egress_ipv4": "198.51.100.9", "announce": "bgp"}, "198.51.100.9", 2, False),
+    ],
+)
+def test_group_gets_its_address_and_device(fields, address, device, is_bound):
+    assert plan(**fields).entry.ipv4 == (parse_packed(address), device, is_bound, True)
+
+
+def test_default_ipv6_address_is_the_oldest_stable_one():
+    assert plan().entry.ipv6.address == parse_packed("2001:db8::2")
+
+
+@pytest.mark.parametrize(
+    ("fields", "problem"),
+    [
+        ({"egress_ipv4": "192.0.2.9"}, "no device has the address 192.0.2.9"),
+        ({"interface": "eth9"}, "there is no device eth9"),
+        ({"interface": "eth2"}, "eth2 has no carrier"),
+        ({"interface": "tun0"}, "10.8.0.1 would leave through tun0, which is not an Ethernet uplink"),
+    ],
+)
+def test_group_that_cannot_be_served_names_the_reason(fields, problem):
+    assert (is_ready(plan(**fields).entry), plan(**fields).problem) == (False, problem)
+
+
+def test_named_ipv4_address_does_not_let_ipv6_leave_with_another():
+    planned = plan(families=(4, 6), egress_ipv4="192.0.2.1")
+    assert (planned.entry.ipv6.is_ready, planned.problem) == (False, "the policy names no IPv6 egress address")
+
+
+def test_gateways_of_a_floating_address_divide_the_ports():
+    entries = [plan(each.name, egress_ipv4="192.0.2.9", announce="l2").entry for each in NODES]
+    assert [(each.first_own_port, each.own_ports) for each in entries] == [
+        (1024 + 21_504 * n, 21_504) for n in range(3)
+    ]
+
+
+@pytest.mark.parametrize("ports", [(2000,), (80, 2000), (3000, 2000), (2000, 70_000)])
+def test_invalid_port_range_is_refused(ports):
+    with pytest.raises(BadConfig, match="egress_gateway_ports"):
+        Config(node="gw1", ipv4="192.0.2.1", egress_gateway_ports=ports)
