@@ -41,8 +41,8 @@ def test_egress_connections_survive_a_restart_a_drain_and_the_death_of_a_bgp_gat
     wait_for_route(network, "node2")
     standby = router.paths(ADDRESSES[0])[cluster.host("node3").ipv4]
     assert (standby["metric"], standby["aspath"]["length"], standby.get("largeCommunity")) == (1, 2, None)
-    listener = site.world.listen(8090)
-    held = [Connection(site.client, address, listener) for address in site.world.addresses * 5]
+    with site.world.listen(8090) as listener:
+        held = [Connection(site.client, address, listener) for address in site.world.addresses * 5]
     assert {each.source for each in held} == set(ADDRESSES)
 
     with router.recording() as changes:
