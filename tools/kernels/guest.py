@@ -24,7 +24,7 @@ STEPS: Final = {
     "packets": (*PYTEST, "tests/bpf/table", "tests/bpf/datapath", "tests/bpf/internal"),
     "dns": (*PYTEST, "tests/bpf/dns"),
     "host": (*PYTEST, "tests/bpf/host"),
-    "egress": (*PYTEST, "tests/bpf/egress_nat"),
+    "egress": (*PYTEST, "tests/bpf/egress_nat", "tests/bpf/egress_source"),
     "encrypt": (*PYTEST, "tests/bpf/wireguard", "-k", "not userspace"),
     "peers": ("-m", "bench.encryption.peers"),
     "fuzz": ("-m", "tests.bpf.fuzz", "--packets", "2000"),

@@ -144,7 +144,7 @@ def test_fast_path_routing_matches_slow_path_and_defers_oversized_packets_to_it(
         assert [here.run("fast_only", frame, "lxc1")[:2] for frame in flows] == [(MISS, frame) for frame in flows]
 
 
-@pytest.mark.parametrize("kind", [NextHopKind.UNKNOWN, NextHopKind.KINDS, 127])
+@pytest.mark.parametrize("kind", [NextHopKind.UNKNOWN, NextHopKind.EGRESS, NextHopKind.KINDS, 127])
 def test_unknown_cached_next_hop_type_is_resolved_again_in_slow_path(fast, kind):
     fast.run("from_pod", tcp(A, B), "lxc1")
     key, entry = fast.flow()

@@ -2,6 +2,7 @@
 
 import asyncio
 import socket
+import time
 from ipaddress import ip_network
 
 import pytest
@@ -12,8 +13,11 @@ from scapy.layers.l2 import Ether
 from cilia.abi import maps
 from cilia.abi.enums import DropReason
 from cilia.contracts.tables import PrefixRow
+from cilia.datapath.objects import OBJECTS_DIR, LoadOptions, load
 from laboratory.datapath import rig
 from laboratory.datapath.packets import sent, udp
+from services.agent.datapath.loader.datapath import EGRESS_PATH_ENTRIES, unpin_egress_rules
+from services.agent.egress.source import failover
 from services.agent.egress.source.resets import build_keepalive
 from tests.bpf.egress_source.site import MAX_RULES, SECONDS, policy, record_of, until
 
@@ -136,6 +140,24 @@ async def test_deleted_pod_leaves_no_rules_and_emptied_maps_are_repaired(site):
             rig.empty(table)
     assert [bool((await site.agent.check_drift())[0].differences) for _ in range(2)] == [True, False]
     assert site.way() == "one"
+
+
+@ipv4_only
+async def test_stalled_agent_keeps_its_gateway(site):
+    await site.apply(policy("one", "two"))
+    for port in range(1, 13):
+        asyncio.get_running_loop().call_soon(time.sleep, 6 * failover.PROBE_SECONDS)
+        await asyncio.sleep(0)
+        assert site.way(port=port) == "one"
+
+
+@pytest.mark.usefixtures("network")
+@pytest.mark.parametrize("was_on", [False, True])
+def test_agent_without_the_feature_discards_only_maps_that_were_in_use(pins, was_on):
+    sizes = rig.SIZES | ({maps.EGRESS_PATHS.name: EGRESS_PATH_ENTRIES} if was_on else {})
+    load(OBJECTS_DIR / "cilia.o", LoadOptions(max_entries=sizes, pin_directory=pins, programs={"read_clock"})).close()
+    unpin_egress_rules(pins)
+    assert len([*pins.glob("cilia_egress_*")]) == (0 if was_on else 2)
 
 
 async def test_keepalive_is_a_valid_segment_just_below_the_window(site):

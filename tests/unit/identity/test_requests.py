@@ -94,6 +94,7 @@ async def test_endpoint_is_stored_with_identity_of_its_labels_until_deleted() ->
     written = msgspec.json.decode(etcd.value(KEYS.endpoint(N1, EndpointId(7))) or b"", type=Endpoint)
     assert written == published.endpoint
     assert etcd.value(KEYS.identity(written.identity)) == b"k8s:app=web;"
+    assert published.ignored_labels == ("pod-template-hash=1",)
     record = await etcd.get(KEYS.endpoint(N1, EndpointId(7)))
     assert record is not None
     assert (record.lease, record.mod_revision) == (0, published.revision)

@@ -55,7 +55,7 @@ def install_datapath(config: Config, devices: NodeDevices, attach: Callable[[Loa
     pins = Path(config.pin_directory)
     recover(pins)
     if not config.egress_gateway:
-        _unpin_egress_rules(pins)
+        unpin_egress_rules(pins)
     objects = load_datapath(config, devices)
     migration = Migration(objects, pins)
     try:
@@ -75,7 +75,7 @@ def install_datapath(config: Config, devices: NodeDevices, attach: Callable[[Loa
     return objects
 
 
-def _unpin_egress_rules(pins: Path) -> None:
+def unpin_egress_rules(pins: Path) -> None:
     """Discard the rules of an agent that had the egress gateway on, because they go stale."""
     paths = pins / maps.EGRESS_PATHS.name
     if paths.exists() and open_map_info(paths).max_entries > maps.EGRESS_PATHS.max_entries:

@@ -50,7 +50,8 @@ class MeshSubsystem(Subsystem):
         self._tables = MeshTables(node.clusters, node.remote_nodes, node.tables.nodes)
         tunnels = config.routing is RoutingMode.OVERLAY
         # Without tunnels, a node of an unsubscribed cluster is indistinguishable from the world.
-        self._hearing = ClusterSubscriptions(config.mesh_nodes if tunnels else math.inf)
+        # An egress gateway policy would also take it for the world.
+        self._hearing = ClusterSubscriptions(config.mesh_nodes if tunnels and not config.egress_gateway else math.inf)
         self._word = self.own(NumberingMap(kernel.objects, ipcache.revisions.invalidate_all_flows))
         self.follower = RemoteClusterSync(
             self._tables, self._hearing, self._word, ipcache.reconciler, routes.reconciler, tunnels=tunnels
