@@ -125,6 +125,9 @@ def _format_key(name: str, key: Fields) -> Fields:
         case {"prefixlen": int(bits), "address": str(address), **others}:
             bits -= RANGE_BITS if name == "cilia_source_ranges" else 0
             return {"prefix": f"{address}/{bits if ':' in address else bits - MAPPED_BITS}"} | others
+        case {"prefixlen": int(bits), "destination": str(address), **others}:
+            bits -= enums.EgressBits.FAMILY + (0 if ":" in address else MAPPED_BITS)
+            return others | {"destination": f"{address}/{bits}" if bits >= 0 else "default"}
     return key
 
 

@@ -19,7 +19,7 @@ LAYOUTS: Final[Mapping[str, MapLayout[Any, Any]]] = {
 }
 """Maps whose entries can be shown. Index maps are left out: they hold a table's hash secret."""
 ARRAY_KINDS: Final = frozenset({MapKind.ARRAY, MapKind.PERCPU_ARRAY})
-ADDRESS_FIELDS: Final = frozenset({"tunnel", "address", "source", "destination"})
+ADDRESS_FIELDS: Final = frozenset({"tunnel", "address", "source", "destination", "node"})
 DIGEST_FIELDS: Final = frozenset({"set", "ranges"})
 """Fields with 64-bit digests. They are shown in hex, because jq would round them as numbers."""
 

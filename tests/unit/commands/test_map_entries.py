@@ -15,6 +15,14 @@ def test_cli_decodes_entry_of_every_bpf_map_into_short_table_cells(name: str) ->
     assert max(len(str(cell)) for cell in decoded.values()) < 60
 
 
+@pytest.mark.parametrize(
+    ("bits", "address", "shown"), [(168, "10.0.0.0", "10.0.0.0/8"), (64, "::", "::/0"), (48, "::", "default")]
+)
+def test_cli_shows_destination_of_egress_rule_as_cidr(bits: int, address: str, shown: str) -> None:
+    decoded = NameLookup({}, {}, {}).decode("cilia_egress_rules", {"prefixlen": bits, "destination": address}, {})
+    assert decoded == {"destination": shown}
+
+
 def test_cli_decodes_bpf_map_enum_values_to_backward_compatible_names() -> None:
     legend = NameLookup({}, {}, {})
     shown = legend.decode("cilia_ct4", {}, {"role": 0x83, "side0.kind": 3})
