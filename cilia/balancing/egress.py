@@ -40,7 +40,7 @@ def read_egress_policy(body: Mapping, name: str, _namespace: str) -> EgressPolic
     for key, schema in _FIELDS.items():
         if "maxItems" in schema:
             limit(spec, key, schema["maxItems"])
-    groups = tuple(_assign_ids(name, _read_groups(spec, metadata.inner("annotations"))))
+    groups = tuple(_assign_ids(name, _read_groups(spec, metadata.inner("annotations")), _read_main_selector(spec)))
     policy = EgressPolicy(
         name,
         spec.each("selectors", _read_selector),
@@ -124,14 +124,22 @@ def _read_ipv6(at: Field) -> str:
     return _read_address(at)
 
 
-def _assign_ids(policy: str, groups: Sequence[GatewayGroup]) -> Iterator[GatewayGroup]:
+def _read_main_selector(spec: Mapping) -> str | None:
+    return spec.inner("egressGateway").read("nodeSelector", _read_labels_selector, None)
+
+
+def _assign_ids(policy: str, groups: Sequence[GatewayGroup], main_selector: str | None) -> Iterator[GatewayGroup]:
     """Hash as little as possible, so that an entry keeps its flows when the policy is edited.
+
+    Only the selector distinguishes list entries without addresses. ``egressGateway`` needs none,
+    and keeps its ID when the list repeats it.
 
     Flows and other nodes store the ID, so no release may change this function.
     """
     used = set[int]()
     for group in groups:
-        text = f"{policy}/{group.egress_ipv4 or group.egress_ipv6 or f'{group.interface}/{group.node_selector}'}"
+        selector = "*" if group.node_selector == main_selector else group.node_selector
+        text = f"{policy}/{group.egress_ipv4 or group.egress_ipv6 or f'{group.interface}/{selector}'}"
         while (number := int.from_bytes(blake2b(text.encode(), digest_size=4).digest())) in used or not number:
             text += f"/{group.node_selector}"
         used.add(number)

@@ -66,3 +66,12 @@ def test_group_id_is_the_same_in_every_release_and_after_edits():
     edited = policy(egressGateways=[entry("192.0.2.8"), entry(role="other"), entry(role="third")])
     assert policy().groups[0].id == edited.groups[1].id == 0x4E0DC3F7
     assert len({each.id for each in edited.groups}) == 3
+
+
+def test_group_without_an_address_keeps_its_id_when_gateways_are_added_or_removed():
+    def ids(main, listed=""):
+        found = policy(egressGateway=entry("", main), egressGateways=[entry("", each) for each in listed])
+        return [each.id for each in found.groups]
+
+    assert ids("a") == ids("wider") == ids("a", "ba")[1:]
+    assert ids("a", "abc")[1:] == ids("a", "bc")
