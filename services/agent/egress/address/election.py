@@ -8,7 +8,7 @@ from collections.abc import Iterable, Iterator, Mapping
 from typing import Final, NamedTuple
 
 from services.agent.lb.l2.adverts import MAGIC, MAX_PAGES, Advert, PageKey
-from services.agent.lb.l2.election import HEARTBEAT_SECONDS, Election, Step
+from services.agent.lb.l2.election import HEARTBEAT_SECONDS, LISTEN_SECONDS, Election, Step
 from services.agent.lb.l2.rank import Candidate, ConnectionState, candidate_id
 
 NODE_ID_BYTES: Final = 6
@@ -78,7 +78,9 @@ class GatewayElection(Election):
         )
 
     def _claim_delay_seconds(self, address: bytes) -> float:
-        return STEP_SECONDS * sorted(self._ranks[address].values()).index(self._own_rank(address))
+        """The first gateway does not even listen, because the pods' nodes already send to it."""
+        place = sorted(self._ranks[address].values()).index(self._own_rank(address))
+        return STEP_SECONDS * place if place else -LISTEN_SECONDS
 
     def _own_rank(self, address: bytes) -> Rank:
         return self._ranks[address][self._own.id[:NODE_ID_BYTES]]

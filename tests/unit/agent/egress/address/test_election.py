@@ -42,7 +42,7 @@ def test_address_follows_the_order_of_names_through_failures_and_a_return():
         del link.nodes[dead]
         assert link.holder_after(1.4) == heir
     link.tell("a", "abc")
-    assert link.holder_after(1) == "a"
+    assert link.holder_after(0.1) == "a"
 
 
 @pytest.mark.parametrize(("view", "holder"), [("Abc", "b"), ("ABc", "c"), ("ABC", "a"), ("aBc", "a")])

@@ -28,7 +28,7 @@ from services.agent.lb.l2.rank import Candidate
 from services.agent.lb.l2.sockets import ADVERT_GROUP, ETH_P_ADVERT
 from tests.unit.agent.egress.address.agents import GROUP, Agent
 from tests.unit.agent.lb.l2.test_neighbours import HELD, IPV4, IPV6, MAC, request, solicitation
-from tests.unit.agent.loops import running
+from tests.unit.agent.loops import running, until
 
 NODES = ("n1", "n2")
 LOOPBACK, LOOPBACK_MAC = 1, bytes(6)
@@ -141,6 +141,7 @@ async def test_address_stays_through_a_restart_and_moves_with_a_drain_or_a_failu
         assert standby.problem() == f"{IPV4} is not announced: the L2 election has no winner yet"
         async with agent_of(first):
             await wait_for_holder(first, second)
+            await until(lambda: not standby.problem())
         await asyncio.sleep(1.5 * ADVERT_TTL_SECONDS)
         assert (held_by(first), held_by(second), standby.problem()) == (HELD, [], "")
         async with agent_of(first) as restarted:
