@@ -7,8 +7,10 @@ import pytest
 
 from laboratory.datapath.packets import tcp
 from laboratory.datapath.rig import R, W
-from services.agent.egress.gateway.peers import MISSES_UNTIL_ABSENT, MISSES_UNTIL_STALE, PeerSockets
+from services.agent.datapath.loader.devices import VXLAN
+from services.agent.egress.gateway.peers import MAX_MISSES, MISSES_UNTIL_ABSENT, MISSES_UNTIL_STALE, PeerSockets
 from services.agent.egress.gateway.reconciler import GroupReconciler
+from services.agent.egress.source.wire import Wire
 from tests.bpf.egress_nat.network import FLOATING, OWN, source_of
 from tests.bpf.host.machine import SECONDS
 
@@ -90,6 +92,25 @@ def test_gateway_does_not_wait_for_an_absent_peer(standby, agents):
         agents.waiting.sync.tick()
     agents.waiting.apply(plans)
     assert agents.waiting.ready == {FLOATING.id}
+
+
+@pytest.mark.parametrize("serving_ticks", [20, MAX_MISSES])
+def test_gateway_waits_for_the_agent_of_a_peer_whose_kernel_still_serves(gateway, standby, agents, serving_ticks):
+    plans, waiting = standby.plan(FLOATING), agents.waiting
+
+    def is_ready_after(ticks):
+        for _ in range(ticks):
+            waiting.apply(plans)
+            waiting.sync.probe_kernels(wire, waiting.filling)
+            waiting.sync.tick()
+            settle(gateway)
+        waiting.apply(plans)
+        return bool(waiting.ready)
+
+    with standby.namespace.inside(), closing(Wire(VXLAN, 8472)) as wire:
+        assert is_ready_after(serving_ticks) == (serving_ticks == MAX_MISSES)
+        gateway.serve(OWN)
+        assert is_ready_after(2 * MISSES_UNTIL_ABSENT)
 
 
 @pytest.mark.parametrize("is_peer_newer", [True, False])

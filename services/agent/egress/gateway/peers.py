@@ -10,21 +10,26 @@ import logging
 import socket
 import struct
 import zlib
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Iterable, Mapping, Set
 from contextlib import suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import Final
 
 from cilia.abi.enums import EgressFrame, EgressWire
 from cilia.abi.structs import EGRESS_HEADER, EgressHeader
+from services.agent.base.address import ipv4_to_int
 from services.agent.datapath.loader.devices import VXLAN
 from services.agent.egress.gateway.maps import GatewayMaps
+from services.agent.egress.source.wire import Wire
 
 log = logging.getLogger(__name__)
 
 TICK_SECONDS: Final = 0.25
 MISSES_UNTIL_STALE: Final = 3
 MISSES_UNTIL_ABSENT: Final = 8
+MAX_MISSES: Final = 120
+"""Limits the wait for the agent of a peer that forwards, because that peer may announce nothing."""
+MAX_ANSWERS: Final = 16_384
 _MESSAGE: Final = struct.Struct("!?xIII")
 """Whether it is a response, digest of the shared groups, cursor, next cursor. A page follows."""
 _END: Final = 0xFFFF_FFFF
@@ -40,6 +45,8 @@ class _Peer:
     cursor: int = 0
     misses: int = 0
     refused: int = 0
+    patience: dict[int, int] = field(default_factory=dict)
+    """For each group that its kernel still serves, the misses after which it is absent."""
 
 
 class PeerSync:
@@ -71,11 +78,20 @@ class PeerSync:
         """Read a peer's mappings again, and wait for it even if it was absent."""
         peer = self._peers[address]
         peer.cursor = peer.misses = 0
+        peer.patience.clear()
 
-    def is_awaited(self, address: str) -> bool:
-        """Return True if a peer has more pages, and is not absent."""
+    def is_awaited(self, address: str, group: int = 0) -> bool:
+        """Return True if a peer has more pages, and is not absent from a group."""
         peer = self._peers[address]
-        return peer.cursor != _END and peer.misses < MISSES_UNTIL_ABSENT
+        return peer.cursor != _END and peer.misses < peer.patience.get(group, MISSES_UNTIL_ABSENT)
+
+    def probe_kernels(self, wire: Wire, groups: Set[int]) -> None:
+        """Wait longer for a peer that still serves one of ``groups`` while its agent restarts."""
+        unread = {ipv4_to_int(address): peer for address, peer in self._peers.items() if peer.cursor != _END}
+        for group, node, *_ in wire.read_answers(MAX_ANSWERS):
+            if peer := unread.get(node):
+                peer.patience[group] = min(peer.misses + MISSES_UNTIL_ABSENT, MAX_MISSES)
+        wire.probe((group, node) for node, peer in unread.items() for group in peer.groups & groups)
 
     def tick(self) -> None:
         """Repeat the current request to each peer."""
@@ -83,7 +99,7 @@ class PeerSync:
             if peer.misses >= MISSES_UNTIL_STALE:
                 peer.cursor = 0
             peer.misses += 1
-            if peer.misses == MISSES_UNTIL_ABSENT:
+            if peer.misses in (MISSES_UNTIL_ABSENT, *peer.patience.values()):
                 self._on_settled()
             self._request(address, peer)
 
@@ -100,6 +116,7 @@ class PeerSync:
             self._send(address, min(peer.groups), _MESSAGE.pack(True, digest, cursor, after or _END) + page)
         elif cursor == peer.cursor:
             peer.misses = 0
+            peer.patience.clear()
             if cursor != _END:
                 peer.refused += self._maps.write_page(message[_MESSAGE.size :], peer.groups)
                 self._advance(address, peer, following)

@@ -42,7 +42,9 @@ class GroupReconciler:
         starting = {number for number, plan in plans.items() if is_ready(plan.entry)} - self.ready
         for peer in {peer for number in starting - self.filling for peer in plans[number].peers}:
             self.sync.restart(peer)
-        self.filling = frozenset(number for number in starting if any(map(self.sync.is_awaited, plans[number].peers)))
+        self.filling = frozenset(
+            number for number in starting if any(self.sync.is_awaited(peer, number) for peer in plans[number].peers)
+        )
         entries = {
             number: withhold(plan.entry) if number in self.filling else plan.entry for number, plan in plans.items()
         }

@@ -4,6 +4,7 @@ import asyncio
 import logging
 import time
 from collections.abc import Iterable
+from contextlib import closing
 from typing import Final
 
 from cilia.concurrency.notify import Signal, Wakeup, wait_readable
@@ -13,6 +14,7 @@ from cilia.process.lifecycle import Loop
 from services.agent.config import Config
 from services.agent.datapath.conntrack.gc import ConntrackGc
 from services.agent.datapath.kernel import Kernel
+from services.agent.datapath.loader.devices import VXLAN
 from services.agent.egress.gateway.desired import GroupPlan, plan_group
 from services.agent.egress.gateway.host import read_host
 from services.agent.egress.gateway.maps import GatewayMaps
@@ -20,6 +22,7 @@ from services.agent.egress.gateway.peers import TICK_SECONDS, PeerSockets
 from services.agent.egress.gateway.reconciler import GroupReconciler
 from services.agent.egress.gateway.routes import RouteCheck
 from services.agent.egress.policies import EgressPolicies, EgressReport
+from services.agent.egress.source.wire import Wire
 from services.agent.subsystem import Subsystem
 
 log = logging.getLogger(__name__)
@@ -184,6 +187,15 @@ class EgressGateway(Subsystem):
         while True:
             await self._has_peers.wait()
             while self._groups and self._groups.sync:
+                self._groups.sync.tick()
+                await asyncio.sleep(TICK_SECONDS)
+                if self._groups and self._groups.filling:
+                    await self._ask_while_filling()
+
+    async def _ask_while_filling(self) -> None:
+        with closing(Wire(VXLAN, self._config.vxlan_port)) as wire:
+            while self._groups and self._groups.filling:
+                self._groups.sync.probe_kernels(wire, self._groups.filling)
                 self._groups.sync.tick()
                 await asyncio.sleep(TICK_SECONDS)
 
