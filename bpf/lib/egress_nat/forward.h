@@ -101,7 +101,9 @@ __noinline int route_to_server(struct __sk_buff *ctx, struct egress_nat_context 
 	route->destination_port = reply->remote_port;
 	route->from_ifindex = nat->exit.ifindex;
 	route->bytes = bytes;
-	if (!nat->exit.is_bound || !find_route(ctx, route, reply->protocol, BPF_FIB_LOOKUP_OUTPUT))
+	/* With BPF_FIB_LOOKUP_OUTPUT, IPv6 ignores source rules and does not prefer the device. */
+	if (!nat->exit.is_bound || !is_ipv4(&reply->local) ||
+	    !find_route(ctx, route, reply->protocol, BPF_FIB_LOOKUP_OUTPUT))
 		find_route(ctx, route, reply->protocol, 0);
 	if (route->status == ROUTE_TOO_BIG)
 		return -DROP_TOO_BIG;
