@@ -9,6 +9,7 @@ from itertools import cycle
 from cilia.contracts.egress import EGRESS
 from cilia.localcluster.namespaces import ip
 from laboratory.balancing.clients import SILENCE_SECONDS, ClientPath, Target, distinct_flow
+from laboratory.balancing.control import text_of
 from laboratory.balancing.manifests import PROTOCOLS, TARGET_PORT
 from laboratory.balancing.segment import Segment
 from laboratory.balancing.site import Site
@@ -52,7 +53,7 @@ class Scene(Site):
                 machine.close()
             super().close()
         if names := self.services.read(EGRESS):
-            self.services.delete(*(f"{KIND}//{name}" for name in names))
+            self.delete(*names)
         self.services.delete_all()
 
     def add_server(self):
@@ -72,9 +73,12 @@ class Scene(Site):
         return self.hosts[node].addresses
 
     def apply(self, *documents, gateways=GATEWAYS):
-        self.services.apply(*documents)
+        self.cilia("apply", "-f", "-", "--wait", text=text_of(*documents))
         if gateways:
             self.wait_for(*gateways)
+
+    def delete(self, *names):
+        self.cilia("delete", "--wait", *(f"{KIND}//{name}" for name in names))
 
     def wait_for(self, *gateways):
         """Wait until all nodes use the first gateway, and the others stand by."""

@@ -16,7 +16,7 @@ CLUSTER_CONFIG = BASE
 
 
 def test_explain_flows_and_egress_list_name_the_gateway_that_packets_use(scene):
-    scene.cilia("apply", "-f", "-", "--wait", text=text_of(egress_policy()))
+    scene.apply(egress_policy(), gateways=())
 
     def check(gateway):
         scene.expect(scene.own(gateway), scene.client)

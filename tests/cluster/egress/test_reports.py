@@ -6,7 +6,7 @@ import pytest
 
 from cilia.localcluster.namespaces import ip
 from laboratory.balancing.clients import REFUSED, ClientPath, Flow, outcome
-from laboratory.egress.manifests import EGRESS_IPS, KIND, egress_policy, floating_policy
+from laboratory.egress.manifests import EGRESS_IPS, egress_policy, floating_policy
 from laboratory.traffic.attempts import reaches_icmp
 from services.agent.lb.balancer.frontends import Kind
 from tests.cluster.egress.scene import source_of, targets
@@ -54,8 +54,8 @@ def test_datagrams_larger_than_the_tunnel_pass_the_gateway_both_ways(scene, size
 
 def test_egress_ip_can_also_be_the_address_of_a_service(scene):
     """Replies were taken for requests to the Service in cilium/cilium#45408."""
-    scene.add_addresses(scene.hosts["node2"], EGRESS_IPS)
     row = scene.expose(externalIPs=EGRESS_IPS)
+    scene.add_addresses(scene.hosts["node2"], EGRESS_IPS)  # as kube-vip does
     scene.apply(egress_policy("node2", addresses=EGRESS_IPS), gateways=["node2"])
     scene.expect(EGRESS_IPS)
     for target in scene.targets(row, Kind.EXTERNAL_IP) * 3:
@@ -80,7 +80,7 @@ def test_pods_of_a_former_gateway_still_reach_the_world(scene):
     for gateway in ("node2", "node3"):
         scene.apply(egress_policy(gateway), gateways=[gateway])
         scene.expect(scene.own(gateway))
-    scene.services.delete(f"{KIND}//partner")
+    scene.delete("partner")
     for pod in scene.web:
         scene.expect(scene.own(pod.node), pod)
 
