@@ -39,6 +39,23 @@ static __always_inline int translate_from_pod(struct __sk_buff *ctx, struct egre
 	return respond_to_pod(ctx, nat, verdict);
 }
 
+static __always_inline int conclude_reply(struct __sk_buff *ctx, struct egress_nat_context *nat,
+					  int verdict)
+{
+	if (likely(verdict >= 0))
+		return forwarded(ctx, &nat->packet, verdict);
+	drop(ctx, &nat->packet, NULL, verdict);
+	return verdict == -DROP_TOO_BIG ? respond_to_server(ctx, nat) : TC_ACT_SHOT;
+}
+
+/* Translate a reply that a peer has referred; returns a verdict. It is never referred again. */
+static __always_inline int receive_referral(struct __sk_buff *ctx, struct egress_nat_context *nat)
+{
+	if (!sending_peer(nat))
+		return -DROP_UNKNOWN_SENDER;
+	return find_reply(ctx, nat) ? forward_to_pod(ctx, nat) : -DROP_CT_INVALID;
+}
+
 /* Frames of nodes for this gateway: TC ingress of the VXLAN device. */
 SEC("tc")
 int egress_overlay(struct __sk_buff *ctx)
@@ -63,6 +80,9 @@ int egress_overlay(struct __sk_buff *ctx)
 		return answer_probe(ctx, nat);
 	if (kind == EGRESS_FRAME_SYNC)
 		return receive_sync(ctx, nat);
+	if (kind == EGRESS_FRAME_REFERRAL)
+		return conclude_reply(ctx, nat,
+				      parse(ctx, &nat->packet) ?: receive_referral(ctx, nat));
 	if (kind != EGRESS_FRAME_COPY)
 		return TC_ACT_UNSPEC;
 	verdict = parse(ctx, &nat->packet) ?: receive_copy(ctx, nat);
@@ -74,7 +94,8 @@ SEC("tc")
 int egress_uplink(struct __sk_buff *ctx)
 {
 	struct egress_nat_context *nat;
-	int is_floating, verdict;
+	__s64 floating_group;
+	int verdict;
 
 	if (ctx->protocol != bpf_htons(ETH_P_IP)) {
 		verdict = defend_claims(ctx);
@@ -84,23 +105,19 @@ int egress_uplink(struct __sk_buff *ctx)
 	if (is_tunnel_packet(ctx, ETH_HLEN) || ctx->pkt_type != PACKET_HOST || is_for_vlan(ctx) ||
 	    (wireguard_port && is_wireguard_packet(ctx, ETH_HLEN, false)))
 		return TC_ACT_UNSPEC;
-	is_floating = find_exit(ctx);
-	if (is_floating < 0)
+	floating_group = find_exit(ctx);
+	if (floating_group < 0)
 		return TC_ACT_UNSPEC;
 	nat = begin_egress_context(HOOK_FROM_UPLINK);
 	if (!nat)
 		return TC_ACT_SHOT;
 	verdict = parse(ctx, &nat->packet);
-	if (verdict || !find_reply(ctx, nat)) {
-		if (!is_floating || is_for_this_node(&nat->packet))
-			return TC_ACT_UNSPEC;
-		return drop(ctx, &nat->packet, NULL, verdict ?: -DROP_CT_INVALID);
-	}
-	verdict = forward_to_pod(ctx, nat);
-	if (likely(verdict >= 0))
-		return forwarded(ctx, &nat->packet, verdict);
-	drop(ctx, &nat->packet, NULL, verdict);
-	return verdict == -DROP_TOO_BIG ? respond_to_server(ctx, nat) : TC_ACT_SHOT;
+	if (likely(!verdict && find_reply(ctx, nat)))
+		return conclude_reply(ctx, nat, forward_to_pod(ctx, nat));
+	if (!floating_group || is_for_this_node(&nat->packet))
+		return TC_ACT_UNSPEC;
+	nat->group = floating_group;
+	return conclude_reply(ctx, nat, verdict ?: refer_to_peer(ctx, nat));
 }
 
 /* Sweep the mappings whose keys follow an Ethernet header; returns the time. This is attached

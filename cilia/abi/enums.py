@@ -205,6 +205,7 @@ class EgressFrame(IntEnum):
     ANSWER = 4
     COPY = 5
     SYNC = 6
+    REFERRAL = 7
 
 
 class EgressNatLimit(IntEnum):

@@ -30,6 +30,7 @@ enum egress_frame {
 	EGRESS_FRAME_ANSWER = 4, /* from a gateway that can serve the group: the completed probe */
 	EGRESS_FRAME_COPY = 5,   /* between gateways: a NAT mapping */
 	EGRESS_FRAME_SYNC = 6,   /* between the agents of gateways: a page of mappings */
+	EGRESS_FRAME_REFERRAL = 7, /* between gateways: an untranslated reply */
 };
 
 /* The two MAC addresses of a frame. Its EtherType follows. */

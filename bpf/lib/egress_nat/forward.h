@@ -270,10 +270,10 @@ __noinline int respond_to_server(struct __sk_buff *ctx, struct egress_nat_contex
 }
 
 /* Return the entry of cilia_egress_exits for a frame's destination, or -1 if it has none. */
-__noinline int find_exit(struct __sk_buff *ctx)
+__noinline __s64 find_exit(struct __sk_buff *ctx)
 {
 	const __u32 longest = ETH_HLEN + sizeof(struct ipv6hdr);
-	const __u32 *is_floating;
+	const __u32 *group;
 	struct address address;
 	const void *frame;
 
@@ -291,8 +291,8 @@ __noinline int find_exit(struct __sk_buff *ctx)
 	} else {
 		return -1;
 	}
-	is_floating = bpf_map_lookup_elem(&cilia_egress_exits, &address);
-	return is_floating ? !!*is_floating : -1;
+	group = bpf_map_lookup_elem(&cilia_egress_exits, &address);
+	return group ? (__s64)*group : -1;
 }
 
 /* Return true if the node has a use for a packet to a floating address that has no mapping. The

@@ -19,7 +19,8 @@ struct {
 	__type(value, struct egress_nat_group);
 } cilia_egress_served SEC(".maps");
 
-/* The addresses of those groups. The value is 1 for a floating address. Writer: the agent. */
+/* The addresses of those groups. The value is a group of a floating address, or else 0. Writer: the
+ * agent. */
 struct {
 	__uint(type, BPF_MAP_TYPE_HASH);
 	__uint(max_entries, 4096);

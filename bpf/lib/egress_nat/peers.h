@@ -12,6 +12,7 @@
 
 #include "lib/egress_nat/mappings.h"
 #include "lib/emit/egress.h"
+#include "lib/parse/fragment.h"
 
 #define COPY_OF_REPLY 0x80
 
@@ -162,6 +163,32 @@ __noinline int receive_copy(struct __sk_buff *ctx, struct egress_nat_context *na
 	nat->record.reply.local_port = header->port;
 	nat->record.mapping.state = header->state & ~COPY_OF_REPLY;
 	return adopt_mapping(&nat->record, is_syn(&nat->packet) ? 0 : ~EGRESS_NAT_STATE_RESET);
+}
+
+/* Send a reply without a mapping to the peer whose part of the ports it is for; returns a verdict.
+ * The reply may have overtaken its copy, or this node may have been cut off. The parts are in the
+ * order of the group's nodes, as the peers are. */
+__noinline int refer_to_peer(struct __sk_buff *ctx, const struct egress_nat_context *nat)
+{
+	const struct egress_nat_group *group = nat ? served_group(nat->group) : NULL;
+	__u64 part, own;
+
+	if (!group || is_syn(&nat->packet))
+		return -DROP_CT_INVALID;
+	part =
+	    (__u32)(bpf_ntohs(nat->packet.destination_port) - group->first_port) / group->own_ports;
+	own = (__u32)(group->first_own_port - group->first_port) / group->own_ports;
+	if (part == own)
+		return -DROP_CT_INVALID;
+	part -= part > own;
+	track_fragment(ctx, &nat->packet);
+	for (__u32 i = 0; i < EGRESS_NAT_LIMIT_PEERS && peer_of(group, i); i++) {
+		barrier_var(part); /* keeps the index constant for the verifier */
+		if (!part--)
+			return send_egress_frame(ctx, EGRESS_FRAME_REFERRAL, nat->group,
+						 peer_of(group, i));
+	}
+	return -DROP_CT_INVALID;
 }
 
 /* Pass a frame of a peer's agent to this node's agent, with the peer in place of the group; returns

@@ -5,7 +5,7 @@ from contextlib import ExitStack, closing
 
 import pytest
 
-from laboratory.datapath.packets import tcp
+from laboratory.datapath.packets import error, tcp, udp
 from laboratory.datapath.rig import R, W
 from services.agent.datapath.loader.devices import VXLAN
 from services.agent.egress.gateway.peers import MAX_MISSES, MISSES_UNTIL_ABSENT, MISSES_UNTIL_STALE, PeerSockets
@@ -60,6 +60,17 @@ def test_standby_continues_an_idle_connection_and_both_see_its_end(gateway, stan
     assert standby.send(tcp(pod, server, flags="FA"), FLOATING).sport == left.sport
     settle(gateway)
     assert (gateway.sweep(11), standby.sweep(11)) == (0, 0)
+
+
+@pytest.mark.parametrize("order", [1, -1])
+def test_reply_that_overtakes_its_copy_reaches_the_pod(gateway, standby, ends, order):
+    (pod, server), (owner, holder) = ends, (gateway, standby)[::order]
+    left = owner.send(udp(pod, server), FLOATING)
+    settle(holder)
+    assert holder.sweep(100) == 0
+    holder.inject(udp(server, source_of(left), 54, left.sport))  # no gateway knows this flow
+    assert holder.reply(error(server, source_of(left), bytes(left)))[4].sport == 40000
+    assert bytes(holder.reply(udp(server, source_of(left), 53, left.sport)))[12:] == udp(server, pod, 53, 40000)[12:]
 
 
 def test_gateways_use_their_own_ports_first_and_then_the_free_ones_of_the_peer(gateway, standby):

@@ -71,7 +71,7 @@ class GatewayMaps:
     def set_groups(self, groups: Mapping[int, EgressNatGroup], floating: Collection[int]) -> None:
         """Replace the groups. Their addresses go first, so that the first reply is translated."""
         exits = {
-            HostAddressKey(each.address): int(number in floating)
+            HostAddressKey(each.address): number if number in floating else 0
             for number, group in groups.items()
             for each in (group.ipv4, group.ipv6)
             if any(each.address)
