@@ -1,20 +1,16 @@
-"""The egress gateway with mutual TLS, host policy, encryption and BGP."""
+"""The egress gateway with mutual TLS, host policy and encryption. tests/cluster/bgp covers BGP."""
 
-from contextlib import closing
 from dataclasses import replace
 
 import pytest
 
 from laboratory.balancing.clients import ClientPath
 from laboratory.balancing.control import text_of
-from laboratory.bgp.fabric import Fabric
 from laboratory.egress.gateways import time_of_first_answer
 from laboratory.egress.manifests import EGRESS_IPS, GATEWAYS, egress_policy, floating_policy
 from laboratory.encryption import encrypt, through_wireguard
 from laboratory.pool import in_both_modes
 from laboratory.traffic.capture import capture
-from tests.cluster.bgp.network import Network
-from tests.cluster.bgp.test_restarts import SLOW_BFD, wait_for_bfd
 from tests.cluster.egress import BASE
 from tests.cluster.egress.scene import expect_alive, source_of, targets
 from tests.cluster.host_firewall.scene import DENY_ALL, cidrs
@@ -24,8 +20,6 @@ FIREWALL = (("host-firewall", "true"),)
 CLUSTER_CONFIGS = in_both_modes(
     replace(BASE, secure=True, agent_settings=BASE.agent_settings + FIREWALL, policy_settings=FIREWALL)
 )
-ROUTED_IPS = ("192.0.2.7", "2001:db8:2::7")
-"""The router has no route to them unless BGP gives it one."""
 
 
 def expect_survival(scene, held):
@@ -61,14 +55,3 @@ def test_egress_traffic_is_encrypted_up_to_the_gateway(scene):
         expect_survival(scene, held + scene.hold())
     assert not wire.problems()
     scene.expect_log(EGRESS_IPS)
-
-
-def test_egress_ip_that_bgp_advertises_keeps_its_connections_when_the_gateway_dies(scene):
-    network = Network(scene, scene.undo.enter_context(closing(Fabric(scene.cluster))))
-    network.connect("bfd 10 500 500", bfd=SLOW_BFD)
-    scene.apply(egress_policy(addresses=ROUTED_IPS, announce="bgp"))
-    network.wait_for(ROUTED_IPS, GATEWAYS)
-    wait_for_bfd(network)
-    scene.expect(ROUTED_IPS)
-    expect_survival(scene, scene.hold(20))
-    scene.expect_log(ROUTED_IPS)
