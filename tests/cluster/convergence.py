@@ -157,7 +157,7 @@ def _ipcache(
         )
     wanted |= {cidr: (Reserved.POD, each.ipv4) for each in nodes if each.name != node.name for cidr in each.pod_cidrs}
     wanted |= abroad.places | {address: entry for address, entry in abroad.pods.items() if entry[0] in known}
-    if node.routing == "native":
+    if node.routing == "native" and not node.has_egress_gateway:  # a gateway checks which node owns a pod
         wanted = {address: (identity, "0.0.0.0") for address, (identity, _) in wanted.items()}
     held = {
         _cidr(key): (value["identity"], value["tunnel"])
