@@ -142,8 +142,8 @@ SUITES: Final = _with_paths(
     Suite(
         "egress",
         "egress gateways before a server that logs its clients: new pods, fail-over, proxies, a mesh, chaos",
-        "pytest tests/cluster/egress",
-        minutes=7,
+        f"pytest -n 2 {_BY_CLUSTER} tests/cluster/egress",
+        minutes=6,
         tests=("tests/cluster/egress",),
         packages=("bgp", "http"),
     ),

@@ -25,6 +25,7 @@ def test_only_selected_pods_leave_with_the_egress_ip_on_the_gateways_device(scen
     scene.expect_log(EGRESS_IPS)
     for node in ("node1", "node2"):
         scene.expect(scene.own(node), scene.cluster.pod(node, "office", node, {"app": "web"}), scene.hosts[node])
+    scene.expect_log(EGRESS_IPS, scene.own("node1"), scene.own("node2"))
 
 
 def test_100_new_pods_never_leave_with_another_address(scene):
