@@ -12,7 +12,7 @@ from cilia.concurrency.notify import Wakeup
 from cilia.contracts.egress import GatewayGroup, UsedGroup
 from cilia.datapath.errors import MapError
 from cilia.datapath.objects import LoadedObject
-from services.agent.egress.source.paths import STARTUP_ROUNDS, GroupPaths, follow_gateway, path_id
+from services.agent.egress.source.paths import STANDBY_ROUNDS, STARTUP_ROUNDS, GroupPaths, follow_gateway, path_id
 from services.agent.egress.source.resets import find_connections
 from services.agent.egress.source.wire import Wire
 
@@ -128,7 +128,8 @@ class Failover:
     def list_awaited(self, group: int) -> set[str]:
         """Return the new gateways of a group whose first answer is still expected."""
         gateways = [each for paths in self._groups.get(group, {}).values() for each in paths.gateways.values()]
-        settled = {each.name for each in gateways if each.has_answered or each.misses >= STARTUP_ROUNDS}
+        rounds = STANDBY_ROUNDS if any(each.has_answered for each in gateways) else STARTUP_ROUNDS
+        settled = {each.name for each in gateways if each.has_answered or each.misses >= rounds}
         return {each.name for each in gateways} - settled
 
     def gateway_of(self, path: int, family: int) -> tuple[str, str] | None:

@@ -14,6 +14,10 @@ from services.agent.base.address import ipv4_to_int
 MAX_MISSES: Final = 4
 STARTUP_ROUNDS: Final = 40
 """Rounds for which ``--wait`` expects the first answer of a gateway, which loads its programs."""
+STANDBY_ROUNDS: Final = 12
+"""The same once another gateway has answered. It is well below the default timeout of ``--wait``,
+because a node without the egress address never answers.
+"""
 
 Paths = Mapping[EgressPathKey, EgressPath]
 
