@@ -16,8 +16,10 @@ CLUSTER_CONFIG = BASE
 ALTERS_CLUSTER = True
 
 
-def test_restore_brings_back_the_egress_ip_of_the_backup(scene, tmp_path):
+def test_egress_policy_outlasts_an_empty_etcd_and_returns_from_a_backup(scene, tmp_path):
+    """This is one test, because a kind's first object is refused for a moment after a recovery."""
     scene.apply(floating_policy())
+    check_empty_etcd(scene)
     save_snapshot(scene.cluster, tmp_path / "backup.db")
     scene.apply(floating_policy(addresses=OTHER_IPS))
     scene.expect(OTHER_IPS)
@@ -27,8 +29,7 @@ def test_restore_brings_back_the_egress_ip_of_the_backup(scene, tmp_path):
     scene.expect_log(EGRESS_IPS, OTHER_IPS)
 
 
-def test_nodes_keep_the_egress_policy_until_an_empty_etcd_has_it_again(scene):
-    scene.apply(floating_policy())
+def check_empty_etcd(scene):
     held = scene.hold()
     scene.cluster.kill("etcd")
     shutil.rmtree(data_directory(scene.cluster))
