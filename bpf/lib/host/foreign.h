@@ -44,7 +44,8 @@ __noinline int record_foreign_sender(struct host_context *host, __u32 claimed)
 	return 0;
 }
 
-/* Return true, once, if this CPU's latest packet on the general path was for a foreign address. */
+/* Return true, once, if this CPU's latest packet on the general path was for a foreign address.
+ * It may be 100 ms old, because a virtual CPU can pause in the middle of a packet. */
 static __always_inline bool take_foreign_packet(void)
 {
 	struct host_context *latest = host_context(DNS_FOR_PACKETS);
@@ -52,5 +53,5 @@ static __always_inline bool take_foreign_packet(void)
 	if (!latest || !latest->is_foreign)
 		return false;
 	latest->is_foreign = false;
-	return coarse_now() - latest->now <= 1;
+	return coarse_now() - latest->now <= ticks_per_second / 10;
 }
