@@ -63,11 +63,11 @@ struct event {
 	/* 0: not a service flow. In a service flow, the responder shown is the backend. */
 	__be16 frontend_port;
 	struct address frontend;
-	/* Cookie of the egress verdict, also if ingress decided after it. With NEXT_HOP_EGRESS, that
-	 * is `cookie`, and this is egress_path_id(). */
+	/* Cookie of the egress verdict, also if ingress decided after it. With NEXT_HOP_EGRESS,
+	 * that is `cookie`, and this is egress_path_id(). */
 	__u32 egress_cookie;
-	__u8 match[2];       /* enum match_bits by enum policy_direction; 0: not evaluated */
-	__u8 next_hop;       /* enum hop_bits */
+	__u8 match[2]; /* enum match_bits by enum policy_direction; 0: not evaluated */
+	__u8 next_hop; /* enum hop_bits */
 	__u8 icmp_code;
 };
 

@@ -34,7 +34,8 @@ static __always_inline bool is_egress_hop(const struct next_hop *hop)
 	return has_egress_gateway && hop->kind == NEXT_HOP_EGRESS;
 }
 
-/* Return true if a packet is a gateway's reply. Every such packet has passed stage_egress_reply(). */
+/* Return true if a packet is a gateway's reply. Every such packet has passed stage_egress_reply().
+ */
 static __always_inline bool is_egress_reply(const struct packet *packet)
 {
 	return has_egress_gateway && packet->hook == HOOK_FROM_OVERLAY &&

@@ -48,7 +48,7 @@ static __always_inline bool is_same_next_hop(struct next_hop one, struct next_ho
 static __always_inline bool is_known_next_hop(struct next_hop hop)
 {
 	return hop.kind != NEXT_HOP_UNKNOWN && hop.kind < NEXT_HOP_KINDS &&
-(has_egress_gateway || hop.kind != NEXT_HOP_EGRESS);
+	       (has_egress_gateway || hop.kind != NEXT_HOP_EGRESS);
 }
 
 /* Return true if only the forward stage can handle a kind of next hop. */

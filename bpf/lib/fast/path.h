@@ -100,7 +100,8 @@ static __always_inline bool is_fast_source(struct __sk_buff *ctx, const struct f
 					   struct ct_entry *entry, const struct ct_side *side,
 					   __u32 family, __u32 hook)
 {
-	if (hook == HOOK_FROM_OVERLAY && has_egress_gateway && fast->source.identity == EGRESS_WIRE_VNI)
+	if (hook == HOOK_FROM_OVERLAY && has_egress_gateway &&
+	    fast->source.identity == EGRESS_WIRE_VNI)
 		return side->source_ifindex == SOURCE_EGRESS &&
 		       is_from_egress_gateway(entry, fast->from, fast->source.node, family);
 	if (side->source_ifindex != ctx->ifindex)

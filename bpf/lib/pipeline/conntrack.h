@@ -68,7 +68,7 @@ __noinline bool is_expected_source(struct __sk_buff *ctx, const struct packet *p
 		return false;
 	if (packet->hook == HOOK_FROM_POD) /* stage_egress() must see every SYN for the world */
 		return !is_to_tunnel(packet) && !(has_egress_gateway && is_syn(packet) &&
- is_external_identity(identity_of(entry, !from)));
+						  is_external_identity(identity_of(entry, !from)));
 	if (is_behind_host(entry, from))
 		return packet->hook == HOOK_TO_POD && is_forwarded_for_pod(ctx, packet);
 	identity = identity_of(entry, from);

@@ -115,9 +115,9 @@ static __always_inline enum stage reset_lost(struct __sk_buff *ctx, struct pipel
 	return drop_and_reset(ctx, state, -DROP_NO_EGRESS_GATEWAY);
 }
 
-/* Return true if a pod's packet must take the way of its flow, whatever the rules say now. A SYN may
- * begin another connection with the same ports. A flow without replies, such as syslog, has nothing
- * to lose and might never end. */
+/* Return true if a pod's packet must take the way of its flow, whatever the rules say now. A SYN
+ * may begin another connection with the same ports. A flow without replies, such as syslog, has
+ * nothing to lose and might never end. */
 static __always_inline bool keeps_way(const struct pipeline *state)
 {
 	if (!state->decision.is_known)

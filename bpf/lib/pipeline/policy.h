@@ -104,8 +104,8 @@ static __always_inline bool replies_through_host(const struct pipeline *state,
 	return source->endpoint && !source->ifindex && old->initiator != state->ct.from;
 }
 
-/* Return true if a reply has bypassed its flow's egress gateway, or if a gateway's packet is no such
- * reply. `old` is NULL for a new flow. */
+/* Return true if a reply has bypassed its flow's egress gateway, or if a gateway's packet is no
+ * such reply. `old` is NULL for a new flow. */
 __noinline bool breaks_egress_path(const struct pipeline *state, const struct ct_entry *old)
 {
 	if (!state)

@@ -143,8 +143,9 @@ static __always_inline void fill_encrypted(struct event *event, bool was_decrypt
 {
 	__u32 kind = event->next_hop & HOP_KIND;
 
-	if ((wireguard_port && was_decrypted) || (encrypts && event->kind != EVENT_DROP &&
- (kind == NEXT_HOP_TUNNEL || kind == NEXT_HOP_EGRESS)))
+	if ((wireguard_port && was_decrypted) ||
+	    (encrypts && event->kind != EVENT_DROP &&
+	     (kind == NEXT_HOP_TUNNEL || kind == NEXT_HOP_EGRESS)))
 		event->next_hop |= HOP_ENCRYPTED;
 }
 
