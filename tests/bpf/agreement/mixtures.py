@@ -80,7 +80,7 @@ def run_mixtures(seeds, *, encrypts, has_tiers=False):
         for seed in seeds:
             caches.sweep(caches.pods())
             caches.release_unused(time.monotonic())
-            outcomes.update(Mixture(kernel, seed, encrypts, has_tiers).play(ring))
+            outcomes.update(Mixture(kernel, seed, encrypts, has_tiers).play(ring, caches))
     return outcomes
 
 
@@ -96,9 +96,9 @@ class Mixture(Comparison):
         self._resolver = self._outsider(self._pick.choice(OUTSIDERS))
         self._audited = {self._pick.choice(PODS).address}
         self._evaluator = cache(partial(Evaluator, self._world.engine))
-        self._learnt, self._open = set(), []
+        self._learnt, self._open, self._untrusted = set(), [], []
 
-    def play(self, ring):
+    def play(self, ring, caches):
         self._kernel.realise(self._world, audited=self._audited)
         pods = [each for each in self._parties if each.is_local]
         yield from (self._look_up(ring, pod, name) for pod, name in product(pods, ZONE))
@@ -109,6 +109,8 @@ class Mixture(Comparison):
         changed = build_cluster(draw_change(self._pick, self._world.description))
         self._kernel.realise(changed, audited=self._audited, keeps_flows=True)
         yield from self._continue_connections(changed)
+        caches.sweep(caches.pods())
+        yield from (self._reconnect(*each) for each in self._untrusted)
 
     def can_send(self, source, destination):
         is_tunnelled = self._encrypts and is_any_pod(source.end.peer.identity)
@@ -155,9 +157,12 @@ class Mixture(Comparison):
             is_audited |= any(each.audited for each in events)  # a peer's authentication is reported once for its flow
         self._check("query", (fate == "forwarded", is_audited), (side.allowed, side.audited), name, side)
         if side.allowed:
-            self._send(self._resolver, pod, 17, 53, port, data=wire(response(query, record(name, ZONE[name], ttl=999))))
+            self._answer(pod, port, query, name)
             self._learnt.add((pod.name, name))
         return f"query {'audited' if is_audited else fate}"
+
+    def _answer(self, pod, port, query, name):
+        self._send(self._resolver, pod, 17, 53, port, data=wire(response(query, record(name, ZONE[name], ttl=999))))
 
     def _next_port(self):
         return 20_000 + next(self._kernel.ports) % 10_000
@@ -189,6 +194,23 @@ class Mixture(Comparison):
         nodes = None if self._encrypts else {each.flow_end.labels: {"here"} for each in self._parties if each.is_local}
         return FlowEvaluator(policies, options, engine.services.parts, audit=engine.audit, unencrypted_nodes=nodes)
 
+    def _loses_resolver(self, source, changed):
+        """Return True if the resolver's later answers do not count for a pod's domainNames."""
+        parties = {each.address: each.end for each in Comparison(self._kernel, changed, self._where)._parties}
+        client, server = parties[source.address], parties[self._resolver.address]
+        was_trusted = self._judge.is_admin_resolver(source.end, self._resolver.end, LOOKUP)
+        return was_trusted and not Evaluator(changed.engine).is_admin_resolver(client, server, LOOKUP)
+
+    def _reconnect(self, source, destination, packet):
+        """Check a denial that begins when the answers of a formerly trusted resolver are gone."""
+        for name in self._names(source, destination):
+            query, port = dns.message.make_query(name, "A"), self._next_port()
+            self._send(source, self._resolver, 17, port, 53, data=wire(query))
+            self._answer(source, port, query, name)
+        fate, _ = self._send(source, destination, packet.protocol, self._next_port(), packet.port)
+        self._check("untrusted resolver", fate, "dropped", source.name, destination.name, packet)
+        return "dropped after a lookup at an untrusted resolver"
+
     def _continue_connections(self, changed):
         before, after = self._preview(self._world), self._preview(changed)
         for source, destination, packet, header in self._open:
@@ -204,6 +226,9 @@ class Mixture(Comparison):
             if not all(after.has_dns_rule(each) and after.evaluate_recorded(each).allowed for each in queries):
                 continue  # the diff describes the time after the cached answers have expired
             diff = compare([flow], before, after)
+            if names and diff.newly_denied and self._loses_resolver(source, changed):
+                self._untrusted.append((source, destination, packet))
+                continue
             fate, _ = self._send(source, destination, *header, flags=ACK)
             said = "dropped" if diff.newly_denied else "reset" if diff.reset else "forwarded"
             is_cut = said == "dropped" and fate == "reset"
