@@ -12,6 +12,7 @@ from cilia.contracts.egress import EgressPolicy, EgressStatus, GatewayGroup
 Responses = Mapping[str, EgressStatus]
 MAX_DETAILS: Final = 3
 REDUNDANT: Final = "Redundant"
+_SILENT: Final = "its agent does not respond"
 SETTING: Final = "egress_gateway (Helm: egressGateway.enabled)"
 AGENT_DISABLED: Final = f"the agent is too old, or lacks the setting {SETTING}"
 
@@ -31,7 +32,9 @@ def describe_unserved(policy: EgressPolicy, responses: Responses) -> str:
             found.append(group.why_empty)
         elif len(faults := _list_faults(group, responses)) == len(group.nodes):
             found += faults
-    return f"it has no gateway that works: {_join(found)}" if found else ""
+    # A gateway forwards without its agent.
+    state = "is known to work" if any(each.endswith(_SILENT) for each in found) else "works"
+    return f"it has no gateway that {state}: {_join(found)}" if found else ""
 
 
 def has_faults(policy: EgressPolicy, responses: Responses) -> bool:
@@ -79,7 +82,7 @@ def _list_faults(group: GatewayGroup, responses: Responses) -> list[str]:
 
 def _find_fault(group: GatewayGroup, status: EgressStatus | None) -> str:
     if status is None:
-        return "its agent does not respond"
+        return _SILENT
     if group.id not in status.served:
         return next(iter(status.obstacles), "its agent has not programmed the policy")
     return status.served[group.id].problem or status.unannounced.get(group.id, "")
