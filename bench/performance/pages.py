@@ -28,7 +28,7 @@ _SUFFIXES: Final = {
     "us": " µs",
 }
 """Units that the page does not print as the benchmarks spell them."""
-_OWN_MACHINE: Final = ("scale", "host_policy", VERSUS)
+_OWN_MACHINE: Final = ("scale", "host_policy", "egress", VERSUS)
 """Benchmarks whose sections name their machine."""
 Results = Mapping[str, Mapping[str, Figure]]
 

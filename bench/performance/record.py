@@ -23,6 +23,7 @@ BENCHMARKS: Final[dict[str, tuple[str, ...]]] = {
     "datapath": (),
     "host_routing": (),
     "host_policy": (),
+    "egress": (),
     "endpoint": (),
     "policy": (),
     "identity": (),
