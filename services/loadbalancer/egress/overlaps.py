@@ -58,8 +58,9 @@ def _index_by_label(policies: Sequence[EgressPolicy]) -> dict[_Label | None, lis
             terms = LabelSelector.parse(selector.pods).terms if selector.pods else ()
             choices: list[list[_Label | None]] = [
                 [(term.key, value) for value in term.values] for term in terms if term.values and not term.is_negated
-            ]
-            for label in min(choices or [[None]], key=lambda labels: sum(len(index[each]) for each in labels)):
+            ] or [[None]]
+            rarest = min(choices, key=lambda labels: sum(len(index[each]) for each in labels))
+            for label in rarest:
                 index[label].append((policy, selector))
     return index
 

@@ -53,7 +53,7 @@ def plan_group(
     first, last = ports or ((FIRST_PORT, LAST_PORT) if group.is_floating else host.nat_ports)
     count = last - first + 1
     own = max(count // len(sharing), 1)
-    offset = [each.name for each in sharing].index(node) * own % count
+    offset = [str(each.name) for each in sharing].index(node) * own % count
     packed = b"".join(map(inet_aton, peers)).ljust(4 * EgressNatLimit.PEERS, b"\0")
     entry = EgressNatGroup(exits[4][0], exits[6][0], packed, first, count, first + offset, own)
     problems = dict.fromkeys(exits[version][1] for version in sorted(families))
