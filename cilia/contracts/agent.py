@@ -276,6 +276,8 @@ class LocalEndpoint(Message, frozen=True):
     """The Docker network of this link; empty if the network driver did not connect it."""
     gets_deny_response: bool = False
     """Connections that its egress policy denies fail at once."""
+    ignored_labels: tuple[str, ...] = ()
+    """Those of ``labels`` that are not part of the identity, so that no policy selects by them."""
 
 
 class LocalEndpoints(Message, frozen=True):

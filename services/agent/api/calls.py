@@ -218,6 +218,7 @@ class Api:
             state=state_of(pod, in_force=self._policy.is_enforced(pod.identity)),
             identity=pod.identity,
             labels=pod.labels,
+            ignored_labels=pod.ignored_labels,
             ipv4=pod.ipv4,
             gateway=pod.gateway,
             mac=pod.mac,
