@@ -319,11 +319,17 @@ class Bus:
 
     async def close(self) -> None:
         """Flush for at most one second, and then close the connection."""
-        if self.connected:
-            try:
+        try:
+            if self.connected:
                 await self.flush(timeout=1.0)
-            except Unavailable as error:
-                log.warning("failed to flush the NATS connection before closing it; messages may be lost: %s", error)
+        except Unavailable as error:
+            log.warning("failed to flush the NATS connection before closing it; messages may be lost: %s", error)
+        except asyncio.CancelledError:
+            await self._disconnect()
+            raise
+        await self._disconnect()
+
+    async def _disconnect(self) -> None:
         self._connected.clear()  # so that the deliberate disconnect is not counted as a loss
         try:
             await self._client.close()

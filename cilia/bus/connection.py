@@ -51,6 +51,9 @@ async def connect_bus(config: BusConfig, *, cluster: str, name: str) -> AsyncIte
             urls = ", ".join(config.current_urls()) or "NATS"
             reason = reason.removeprefix(f"{urls.removeprefix('nats://')}: ")  # name a single server only once
             raise Unavailable("bus", f"no connection to {urls}: {reason}") from error
+        except asyncio.CancelledError:
+            await bus.close()
+            raise
         try:
             yield bus
         finally:
