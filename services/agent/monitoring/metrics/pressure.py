@@ -14,8 +14,12 @@ from cilia.diagnostics.metrics import Metrics, Series
 
 FILLABLE_KINDS: Final = frozenset({MapKind.HASH, MapKind.LRU_HASH, MapKind.LPM_TRIE, MapKind.TABLE})
 """Map types that can fill up. An array always has all of its elements."""
+OPTIONAL_MAPS: Final = (maps.EGRESS_RULES, maps.EGRESS_PATHS)
+"""Maps that are reported only while their feature's subsystem counts them."""
 LAYOUTS: Final[tuple[MapLayout[Any, Any], ...]] = tuple(
-    layout for layout in vars(maps).values() if isinstance(layout, MapLayout) and layout.kind in FILLABLE_KINDS
+    layout
+    for layout in vars(maps).values()
+    if isinstance(layout, MapLayout) and layout.kind in FILLABLE_KINDS and layout not in OPTIONAL_MAPS
 )
 
 
