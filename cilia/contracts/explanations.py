@@ -212,6 +212,8 @@ class Side(Message, frozen=True):
     ``source-range``, ``no-egress-gateway`` or ``nat-protocol``. Only the command line sets it.
     Unless the rules deny the flow too, ``because`` is then ``prohibited``.
     """
+    is_denied_explicitly: bool = False
+    """An Admin Deny or an ``egressDeny`` matches, so the denial also holds through gateways."""
     secrets: tuple[str, ...] = ()
     """Secrets, as ``namespace/name``, without which Envoy refuses the flow."""
     node: str = ""

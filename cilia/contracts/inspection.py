@@ -49,7 +49,7 @@ class PolicyState(Message, frozen=True):
     """The first few nodes that have not applied the policy yet."""
     unenforced: tuple[str, ...] = ()
     warnings: tuple[str, ...] = ()
-    """Warnings about the policy's rules; set only with ``counts_nodes``."""
+    """Warnings about the policy's DNS, HTTP and TLS rules; set only with ``counts_nodes``."""
 
 
 class Spread(Message, frozen=True):
@@ -137,8 +137,6 @@ class PolicySummary(Message, frozen=True):
     """The first 100 enforced policies that require authentication and select an endpoint."""
     settings: EngineSettings | None = None
     """None if the component is of an earlier release."""
-    bypasses: tuple[str, ...] = ()
-    """Warnings about the routes of gateways that lead around explicit egress denials."""
 
 
 class FindIsolation(Message, frozen=True):

@@ -52,6 +52,8 @@ key                                            value                      lease 
 ``<root>/progress/policy/flat-reader``        its time and name (text)   none       policy
 ``<root>/progress/<service>/format``           format version (text)      none       each component
 ``<root>/progress/policy/broken/<digest>``     a watcher's broken files   5 minutes  policy
+``<root>/progress/policy/gateway-backends/     names of backends          none       policy
+<gateway>/<node>``
 ``<root>/progress/policy/origin``              etcd's ID and history      none       policy
 ``<root>/progress/<service>/clear-secrets``    empty: do not encrypt      none       policy, mesh
 ``<root>/leaders/<service>``                   replica's name             replica    each component

@@ -1,13 +1,15 @@
-"""The fields of Services and their backends that policy rules with ``toServices`` need."""
+"""The fields of Services and their backends that ``toServices`` and gateways' denials need."""
 
 from ipaddress import ip_address
 from typing import Final
 
 import msgspec
+from msgspec.structs import replace
 
 from cilia.contracts.calls import OBSERVERS, Call
 from cilia.contracts.messages import Message
 from cilia.contracts.service_objects import ServiceObject, ServiceSpec, SliceSpec
+from cilia.contracts.services import ServicePort
 
 _OBJECT_DECODER: Final = msgspec.json.Decoder(ServiceObject)
 
@@ -28,6 +30,11 @@ class ServicePart(Message, frozen=True, omit_defaults=True):
     is_global: bool = False
     is_unreadable: bool = False
     """The stored object cannot be read. For a slice, ``service`` then ends after the slash."""
+    ports: tuple[ServicePort, ...] = ()
+    slice_ports: dict[str, int] = {}
+    """Name of a Service's port -> port on a slice's backends."""
+    own_ports: dict[str, tuple[int, ...]] = {}
+    """The ports of each listed address, if any backend has its own; 0 is the usual port."""
 
 
 class ListServiceParts(Message, frozen=True):
@@ -64,10 +71,17 @@ def read_part(value: bytes) -> ServicePart | None:
         return None
     of_pods = tuple(str(ip_address(each.address)) for each in spec.backends if each.pod)
     others = tuple(str(ip_address(each.address)) for each in spec.backends if not each.pod)
+    own: dict[str, tuple[int, ...]] = {}
+    for backend in spec.backends if any(each.port for each in spec.backends) else ():
+        address = str(ip_address(backend.address))
+        own[address] = *own.get(address, ()), backend.port
+    part = ServicePart("", addresses=others, pod_addresses=of_pods, is_imported=spec.is_imported, own_ports=own)
     if isinstance(spec, SliceSpec):
-        return ServicePart(f"{spec.namespace}/{spec.service}", True, {}, {}, others, of_pods, spec.is_imported)
+        return replace(part, service=f"{spec.namespace}/{spec.service}", is_slice=True, slice_ports=spec.ports)
     name, is_global = f"{spec.namespace}/{spec.name}", spec.balancing.is_global
-    return ServicePart(name, False, spec.labels, spec.selector, others, of_pods, spec.is_imported, is_global)
+    return replace(
+        part, service=name, labels=spec.labels, selector=spec.selector, is_global=is_global, ports=spec.ports
+    )
 
 
 POLICY_SERVICES = Call("policy", "services", ListServiceParts, ServiceParts, OBSERVERS)

@@ -1,7 +1,8 @@
 """Evaluates the policies for each route of a gateway, as Cilium does and as Cilia does.
 
 Cilium checks a client's egress against the backend, and its gateways have only the label
-``reserved:ingress``. Cilia checks it against the listener, and its gateways have a namespace.
+``reserved:ingress``. Cilia checks it against the listener, and only explicit denials against the
+backend. Its gateways have a namespace.
 """
 
 from collections.abc import Iterator, Mapping, Sequence
@@ -21,6 +22,7 @@ from cilia.migration.workloads import Pod, Workloads, implied_pod
 from cilia.policy.engine.clusters import LocalScope, cluster_label
 from cilia.policy.engine.engine import Engine
 from cilia.policy.engine.events import PolicyPut, ServiceChanged
+from cilia.policy.engine.explicit_denials import Destination, deciding_specs, is_denied
 from cilia.policy.engine.options import Options
 from cilia.policy.engine.rules import Policy
 from cilia.policy.engine.selectors import ContainerPort, excludes_pods, make_peer, selects
@@ -92,9 +94,12 @@ class GatewayFlows:
                 yield now.ingress, f"{text}, as a pod of its namespace; see docs/guides/gateway-policy.md"
             for client in callers if now.allowed else ():
                 direct = evaluator.evaluate_side(client, backend, packet, egress=True)
+                destination = Destination(backend.peer, packet.protocol, packet.port)
+                if is_denied(deciding_specs(evaluator.engine, client.peer), destination):
+                    continue  # the gateway enforces that too
                 if not direct.allowed or direct.denies_unmatched:
                     text = f"{client.name} can bypass its egress rules for the Service {path.service}"
-                    advice = "deny that port, or allow the backend"
+                    advice = "deny that port, or name the backend in egress or egressDeny"
                     yield direct, f"{text}, through port {path.listener} of the gateway {path.gateway}; {advice}"
 
     def _list_clients(self) -> list[FlowEnd]:

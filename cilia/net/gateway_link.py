@@ -16,6 +16,7 @@ from typing import Final, cast
 import msgspec
 from msgspec import Struct
 
+from cilia.contracts.gateway_denials import backend_name
 from cilia.contracts.gateway_routes import BackendProtocol, GatewayRoute, Upstream
 from cilia.contracts.gateways import GatewayListener, GatewayOptions, GatewayPart
 from cilia.contracts.tables import Row
@@ -39,10 +40,15 @@ class EntryKind(StrEnum):
     """A tuple of :class:`Target`, named by :func:`backends_key`."""
     SECRET = "secret"
     """The items of a secret."""
+    DENIED = "denied"
+    """:class:`DeniedBackends`, named after a group of clients."""
+    CLIENT = "client"
+    """The name of a group, as plain text. The entry's name is a pod's address."""
     PART = "part"
     """A ``GatewayPart``."""
 
 
+DENIAL_KINDS: Final = (EntryKind.DENIED, EntryKind.CLIENT)
 EntryKey = tuple[str, str]
 """Kind and name."""
 
@@ -53,6 +59,14 @@ class Target(Row, frozen=True, order=True):
     address: str
     port: int
     weight: int = 1
+
+
+class DeniedBackends(Row, frozen=True):
+    """The backends that some clients must not use (:mod:`cilia.contracts.gateway_denials`)."""
+
+    backends: tuple[str, ...]
+    is_inverted: bool = False
+    """``backends`` lists the only ones that are not denied."""
 
 
 class Update(Struct, frozen=True, kw_only=True):
@@ -68,6 +82,8 @@ class Update(Struct, frozen=True, kw_only=True):
     """Entries that are neither in ``entries`` nor in ``unknown`` are removed."""
     unknown: tuple[EntryKey, ...] = ()
     """Entries that the agent has not obtained. The replica keeps its own copies."""
+    lacks_denials: bool = False
+    """The agent has no denials yet. The replica keeps its own, and takes no further Service."""
 
     def __repr__(self) -> str:
         """Leave the entries out, so that no log or traceback has a key."""
@@ -127,8 +143,8 @@ async def read_frame(reader: asyncio.StreamReader, max_bytes: int) -> tuple[Fram
 
 def backends_key(upstream: Upstream) -> EntryKey:
     """Return the key of a Service port's backends. Its name is like ``shop/web:80:tcp``."""
-    transport = "udp" if upstream.protocol is BackendProtocol.UDP else "tcp"
-    return EntryKind.BACKENDS, f"{upstream.service}:{upstream.port}:{transport}"
+    is_udp = upstream.protocol is BackendProtocol.UDP
+    return EntryKind.BACKENDS, backend_name(upstream.service, upstream.port, is_udp=is_udp)
 
 
 def split_backends_name(name: str) -> tuple[str, int, bool]:
@@ -145,10 +161,11 @@ def needs_of(part: GatewayPart) -> set[EntryKey]:
         case GatewayListener(certificates=names, is_closed=is_closed):
             return set() if is_closed else {(EntryKind.SECRET, name) for name in names}
         case route:
-            return set(map(backends_key, _upstreams_of(route)))
+            return set(map(backends_key, upstreams_of(route)))
 
 
-def _upstreams_of(route: GatewayRoute) -> Iterator[Upstream]:
+def upstreams_of(route: GatewayRoute) -> Iterator[Upstream]:
+    """Yield the backends and mirrors of a route."""
     for rule in route.rules:
         yield from (each.upstream for each in rule.backends if each.upstream)
         for filters in filter(None, (rule.filters, *(each.filters for each in rule.backends))):

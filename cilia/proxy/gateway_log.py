@@ -4,6 +4,8 @@ A line has the fields of :mod:`~.access_log`, and the same redaction, after four
 
     status, route, the replica's address, the backend's address
 
+The word ``denied`` follows the status if the client's egress policy denies the backend.
+
 Envoy logs a random share of the requests. Server errors have a share of their own, so that a flood
 of other requests does not hide them.
 """
@@ -19,6 +21,7 @@ SHARE_KEYS: Final = {False: "cilia.logged_requests", True: "cilia.logged_errors"
 """Envoy's runtime keys for the logged shares, by :func:`is_server_error`."""
 ALL: Final = 1_000_000
 MAX_ROUTE: Final = 400
+_DENIED: Final = b"403denied"
 
 
 class GatewayRequest(NamedTuple):
@@ -40,7 +43,8 @@ def access_logs(settings: LogSettings) -> list[dict[str, Any]]:
     request = f"%PROTOCOL% %RESPONSE_CODE% %REQ(:METHOD):{access_log.MAX_METHOD}%"
     log = access_log.file_log(
         "/dev/stdout",
-        *("%RESPONSE_CODE%", "%ROUTE_NAME%", "%DOWNSTREAM_DIRECT_LOCAL_ADDRESS%", "%UPSTREAM_HOST%"),
+        "%RESPONSE_CODE%%DYNAMIC_METADATA(cilia:denied)%",
+        *("%ROUTE_NAME%", "%DOWNSTREAM_DIRECT_LOCAL_ADDRESS%", "%UPSTREAM_HOST%"),
         f"{ends} i 0 %REQ(:SCHEME):5%  {access_log.route_name(Action.ALLOW)} {request}",
         *access_log.request_fields(settings, is_tls=True),
     )
@@ -68,7 +72,7 @@ def parse_line(line: bytes, hidden: Set[str] | None = frozenset()) -> GatewayReq
     """
     if len(line) > access_log.MAX_LINE:
         raise ValueError(f"a line of the access log has {len(line)} bytes")
-    _, route, replica, backend, rest = line.split(SEPARATOR, 4)
+    status, route, replica, backend, rest = line.split(SEPARATOR, 4)
     request = access_log.parse_line(rest, hidden)
     if request.start_ns >> 62 or request.latency_us >> 48:
         raise ValueError("a line of the access log has an impossible time")
@@ -76,7 +80,7 @@ def parse_line(line: bytes, hidden: Set[str] | None = frozenset()) -> GatewayReq
     head = request.head._replace(
         connection=request.head.connection._replace(server=server, server_port=port, egress=False, subject=0),
         scheme="https" if request.head.scheme == "https" else "http",
-        action=Action.ALLOW,
+        action=Action.DENY if status == _DENIED else Action.ALLOW,
         cookie=0,
     )
     address = access_log.parse_address(backend) if backend else None

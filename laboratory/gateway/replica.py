@@ -8,22 +8,27 @@ import os
 import subprocess
 import sys
 import time
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from pathlib import Path
 from typing import Self
 
 import msgspec
+from msgspec.structs import astuple
 
 from cilia.concurrency.cancellation import cancel_all
 from cilia.concurrency.notify import Broadcast
 from cilia.concurrency.time_slice import run_sync
+from cilia.contracts.gateway_denials import DenialGroup
 from cilia.contracts.gateway_routes import GatewayRoute, Upstream
 from cilia.contracts.gateways import GatewayListener, GatewayOptions, GatewayPart
-from cilia.net.gateway_link import EntryKey, EntryKind, Requests, Status, Target, backends_key
+from cilia.contracts.ids import EndpointId, Identity, NodeName
+from cilia.contracts.tables import PodAddresses, PodKey
+from cilia.net.gateway_link import DeniedBackends, EntryKey, EntryKind, Requests, Status, Target, backends_key
 from cilia.net.netns import inside, new_netns
 from cilia.proxy.files import LogSettings
 from laboratory.programs.envoy import envoy_path
+from services.agent.lb.gateway.denials import DeniedClients
 from services.agent.lb.gateway.feed import Feed
 from services.agent.lb.gateway.link import ReplicaLink
 from services.agent.pods.endpoint.store import Pod
@@ -63,6 +68,7 @@ class Replica:
         self.logged: list[Requests] = []
         self._values: dict[EntryKey, object] = {}
         self._feed = Feed(self._values.get, log or LogSettings())
+        self._clients, self._pods = DeniedClients(), dict[PodKey, PodAddresses]()
         self._reported = Broadcast()
         self._tasks: list[asyncio.Task[None]] = []
 
@@ -109,11 +115,23 @@ class Replica:
         self._values[EntryKind.SECRET, name] = items
         self._feed.touch_secrets()
 
+    def deny(self, groups: Mapping[DeniedBackends, Sequence[str]]) -> None:
+        """Replace the addresses that are denied some backends, with the next change."""
+        clients, old = self._clients, self._pods
+        clients.put_groups(DenialGroup((Identity(at),), *astuple(each)) for at, each in enumerate(groups, 1))
+        self._pods = {
+            PodKey(Identity(at), NodeName("n"), EndpointId(number)): PodAddresses(address)
+            for at, addresses in enumerate(groups.values(), 1)
+            for number, address in enumerate(addresses)
+        }
+        for key in old.keys() | self._pods.keys():
+            clients.put_pod(key, self._pods.get(key))
+
     def send(self, parts: Parts) -> None:
         """Send a change. The first must have the options, whose name is empty."""
         rows = {name: GatewayPart(each) if each else None for name, each in parts.items()}
         run_sync(self._feed.put_parts(rows, self._feed.sequence + 1))
-        run_sync(self._feed.advance(time.monotonic()))
+        run_sync(self._feed.advance(time.monotonic(), self._clients.changes))
 
     async def apply(self, parts: Parts, *, seconds: float = 120.0) -> Status:
         """Send a change, and wait until Envoy serves it. Raises TimeoutError."""

@@ -139,6 +139,7 @@ async def open_subsystems(
     cni = add(CniSubsystem(config, kernel, node, endpoints, deletions, k8s))
     probes = add(ProbeSubsystem(kernel, endpoints, echo_port=config.health.port))
     gateways = add(GatewaySubsystem(config, bus, pods, lb, add(HttpFlowSubsystem(config, kernel, flows))))
+    endpoints.holds.confirming_pod.subscribe(gateways.await_client)
     add(GatewayReplicaSubsystem(config, pods, endpoints.lifecycle, lb, gateways))
     add(AbsentNodeSubsystem(node, ipcache, policy.reconciler, endpoints))
     add(RejoiningSubsystem(node, ipcache, endpoints))

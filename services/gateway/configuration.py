@@ -14,7 +14,16 @@ import msgspec
 
 from cilia.contracts.gateway_routes import GatewayRoute
 from cilia.contracts.gateways import GatewayPart
-from cilia.net.gateway_link import MAX_REASON_CHARACTERS, EntryKey, EntryKind, Target, needs_of, split_backends_name
+from cilia.net.gateway_link import (
+    DENIAL_KINDS,
+    MAX_REASON_CHARACTERS,
+    DeniedBackends,
+    EntryKey,
+    EntryKind,
+    Target,
+    needs_of,
+    split_backends_name,
+)
 from cilia.proxy.files import LogSettings
 from cilia.proxy.gateway_log import access_logs
 from cilia.xds.session import Key
@@ -29,6 +38,7 @@ _LOG: Final = (EntryKind.LOG, "")
 _RANKS: Final[dict[str, int]] = {kind: rank for rank, kind in enumerate(EntryKind, 1)}
 _decode_part: Final = msgspec.msgpack.Decoder(GatewayPart).decode
 _decode_targets: Final = msgspec.msgpack.Decoder(tuple[Target, ...]).decode
+_decode_denied: Final = msgspec.msgpack.Decoder(DeniedBackends).decode
 _decode_secret: Final = msgspec.msgpack.Decoder(dict[str, bytes]).decode
 
 
@@ -86,6 +96,12 @@ class Configuration:
         for key in keys:
             self._rejected.pop(key, None)
         changes = {key: desired.get(key) for key in keys if desired.get(key) != self._entries.get(key)}
+        if any(kind == EntryKind.BACKENDS for kind, _ in changes):  # Envoy gets endpoints before routes
+            denials = {key: value for key, value in changes.items() if value and key[0] in DENIAL_KINDS}
+            await self._apply_changes(delivery, denials)
+        await self._apply_changes(delivery, changes)
+
+    async def _apply_changes(self, delivery: Delivery, changes: Changes) -> None:
         if changes and (reason := await self._attempt(delivery, changes)):
             await self._isolate(delivery, sorted(changes.items(), key=_rank), reason)
             await self._deliver(delivery)
@@ -166,6 +182,10 @@ def _update(translator: Translator, changes: Changes) -> set[Key]:
     def of_kind(wanted: EntryKind) -> list[tuple[str, bytes | None]]:
         return [(name, value) for (kind, name), value in changes.items() if kind == wanted]
 
+    translator.put_denials(
+        {name: _decode_denied(value) if value else None for name, value in of_kind(EntryKind.DENIED)},
+        {address: value.decode() if value else None for address, value in of_kind(EntryKind.CLIENT)},
+    )
     return translator.update(
         parts={name: _decode_part(value).value if value else None for name, value in of_kind(EntryKind.PART)},
         backends={split_backends_name(name): _targets(value) for name, value in of_kind(EntryKind.BACKENDS)},

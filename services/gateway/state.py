@@ -15,7 +15,7 @@ from typing import Final
 import msgspec
 
 from cilia.files.disk import replace_file
-from cilia.net.gateway_link import EntryKey, EntryKind, Update
+from cilia.net.gateway_link import DENIAL_KINDS, EntryKey, EntryKind, Update
 
 log = logging.getLogger(__name__)
 
@@ -60,6 +60,8 @@ class State:
         changes = {key: value for key, value in update.entries.items() if self.entries.get(key) != value}
         if update.is_full:
             changes |= dict.fromkeys(self.entries.keys() - update.entries.keys() - set(update.unknown))
+        if update.lacks_denials:
+            changes = {key: value for key, value in changes.items() if not self._needs_denials(key)}
         for key, value in changes.items():
             if key[0] == EntryKind.SECRET and key in self.entries:
                 self._room = -1  # a withdrawn key must not stay in the file
@@ -69,8 +71,11 @@ class State:
                 self.entries[key] = value
         self.number, self.sequence = update.number, update.sequence
         self.lacking = [key for key in update.unknown if key not in self.entries]
-        self.is_complete = self.is_complete or not self.lacking
+        self.is_complete = self.is_complete or not (self.lacking or update.lacks_denials)
         return changes
+
+    def _needs_denials(self, key: EntryKey) -> bool:
+        return key[0] in DENIAL_KINDS or (key[0] == EntryKind.BACKENDS and key not in self.entries)
 
     def _save(self, changes: dict[EntryKey, bytes | None]) -> None:
         record = _encode_record(Update(sequence=self.sequence, entries=changes))

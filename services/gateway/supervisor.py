@@ -15,6 +15,7 @@ from cilia.diagnostics.metrics import counter
 from cilia.net.gateway_link import MAX_REASON_CHARACTERS, MAX_REFUSED, EntryKey, Status, Update
 from services.gateway.configuration import Configuration
 from services.gateway.delivery import Delivery, Rejected
+from services.gateway.denial_files import DenialFiles
 from services.gateway.envoy import UNREADY_MISSES, Envoy, EnvoyFailed, run_envoy
 from services.gateway.link import AgentLink
 from services.gateway.requests import forward_requests
@@ -26,6 +27,7 @@ STABLE_SECONDS: Final = 30.0
 """An Envoy that has run this long is restarted at once."""
 RETRY_SECONDS: Final = 60.0
 """Interval at which rejected entries are tried again. A port may have been in use, for example."""
+WRITE_RETRY_SECONDS: Final = 1.0
 
 
 @dataclass(slots=True)
@@ -45,6 +47,7 @@ class Supervisor:
         self.counters = ReplicaCounters()
         self._command, self._directory = command, directory
         self._state, self._configuration = State(directory), Configuration()
+        self._denials = DenialFiles(directory)
         self._changed: set[EntryKey] = set()
         self._wakeup = Wakeup()
         self._served = Status()
@@ -98,6 +101,16 @@ class Supervisor:
                 backoff.reset()
             await backoff.sleep()
 
+    def _write_denials(self) -> bool:
+        """Return False on failure. Envoy then gets no change, which could add a denied backend."""
+        try:
+            self._denials.write(self._state.entries, self._changed)
+        except OSError as error:
+            self._failure = f"failed to save the clients' egress denials: {error}"
+            self.link.report()
+            return False
+        return True
+
     async def _configure(self, envoy: Envoy) -> None:
         """Apply changes in rounds. Those that arrive during a round are merged into the next."""
         delivery, state, configuration = Delivery(envoy), self._state, self._configuration
@@ -110,6 +123,9 @@ class Supervisor:
             if retries := time.monotonic() >= retry_at:
                 retry_at = time.monotonic() + RETRY_SECONDS
             number, sequence = state.number, state.sequence if state.is_complete else 0
+            if not self._write_denials():
+                await self._wakeup.wait(WRITE_RETRY_SECONDS)
+                continue
             changed, self._changed = self._changed, set()
             await configuration.apply(delivery, state.entries, changed, retries=retries)
             first = islice(configuration.refused().items(), MAX_REFUSED)

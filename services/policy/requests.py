@@ -65,8 +65,6 @@ class Requests:
     check_secrets: Callable[[Sequence[Policy]], Awaitable[Mapping[str, tuple[str, ...]]]] | None = None
     """Returns the warnings about missing secrets, by policy key."""
     check_tiers: CheckTiers | None = None
-    check_bypasses: Callable[[Sequence[Policy]], Awaitable[Mapping[str, tuple[str, ...]]]] | None = None
-    """Returns the warnings about routes that lead around egress denials, by policy key."""
 
     @property
     def calls(self) -> Calls:
@@ -127,8 +125,6 @@ class Requests:
             changed = with_warnings(changed, await self.check_secrets(policies))
         if self.check_tiers:
             changed = with_warnings(changed, await self.check_tiers(policies, changed, is_dry_run))
-        if self.check_bypasses:
-            changed = with_warnings(changed, await self.check_bypasses(policies))
         found = await self.check_together(policies, changed, is_dry_run) if self.check_together else {}
         return with_warnings(changed, {key: (text,) for key, text in found.items()})
 

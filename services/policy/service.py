@@ -10,6 +10,7 @@ from collections.abc import Iterable
 from functools import partial
 
 from cilia.bus import Bus
+from cilia.contracts.gateway_denials import POLICY_GATEWAY_DENIALS
 from cilia.contracts.host_policy import is_host_version
 from cilia.contracts.ids import Identity
 from cilia.contracts.keys import Keys
@@ -38,6 +39,7 @@ from services.policy.changes.store import Store
 from services.policy.changes.tiers import check_tiers
 from services.policy.changes.watchers import sync_source
 from services.policy.config import Config
+from services.policy.gateways.requests import GatewayDenials
 from services.policy.history.restores import RestoreLog
 from services.policy.hosts.cache import HostCache
 from services.policy.inspection.change_waiter import ChangeWaiter
@@ -76,14 +78,15 @@ async def run(config: Config, resolver: EngineResolver, parse: Parse) -> None:
         store = _make_store(bus, informer, capacities, services)
         hosts = HostRollout(resources, config, informer, _make_reservation(bus, informer))
         dns, layer7 = partial(check_dns_rules, informer), partial(admit_layer7, informer)
-        inspector, changes = Inspector(informer, waiter), ChangeWaiter(informer, waiter)
-        checks = dns, layer7, secrets.check_policies, partial(check_tiers, informer), inspector.bypasses.check
+        checks = dns, layer7, secrets.check_policies, partial(check_tiers, informer)
+        inspector, denials = Inspector(informer, waiter), GatewayDenials(bus, informer)
+        changes = ChangeWaiter(informer, waiter, denials)
         requests = Requests(store, parse, history, changes.wait, informer.explain, informer.verdict_keys, *checks)
         files = BrokenFiles(etcd, keys, partial(sync_source, mirror.barrier, requests.sync), inspector.summary)
         calls = {**requests.calls, **secrets.calls, **inspector.calls, **files.calls, **hosts.calls}
         calls |= POLICY_SERVICES.handled_by(services.list_parts) | POLICY_EDITS.handled_by(informer.edits)
-        finder = ConfirmingNodeFinder(informer, waiter.known, waiter.stragglers)
-        calls |= POLICY_KNOWN.handled_by(finder.list_or_wait)
+        finder = ConfirmingNodeFinder(informer, waiter.known, waiter.stragglers, denials.find_nodes)
+        calls |= POLICY_KNOWN.handled_by(finder.list_or_wait) | POLICY_GATEWAY_DENIALS.handled_by(denials.fetch)
         form = FormSwitch(bus, informer, config)
         await record_layout(etcd, keys, config, time.time())
         await Replica(
@@ -98,13 +101,15 @@ async def run(config: Config, resolver: EngineResolver, parse: Parse) -> None:
                 "unproven nodes": finder.poll_many_nodes,
                 "host assignments": hosts.publish,
                 "inspection": inspector.read_ahead,
-                "gateway bypasses": inspector.bypasses.run,
+                "gateway denials": denials.run,
                 "newest revision": newest.track_progress,
                 "history": lambda: history.prune_while_leader(lambda: resources.election.leading),
             },
             leader_loops={
                 "secrets": secrets.announce,
                 "gateway secrets": secrets.check_for_gateways,
+                "gateway notifications": denials.notify_agents,
+                "gateway backends": denials.prune,
                 "form": form.choose,
                 "host versions": hosts.assigner.run,
                 "vault": secrets.vault.run,
@@ -114,7 +119,7 @@ async def run(config: Config, resolver: EngineResolver, parse: Parse) -> None:
             },
             ready=informer.ready,
             metrics=metrics,
-            withheld=(POLICY_SECRET_FETCH, POLICY_KNOWN),
+            withheld=(POLICY_SECRET_FETCH, POLICY_KNOWN, POLICY_GATEWAY_DENIALS),
             warnings=lambda: (*secrets.warnings, *form.warnings, *hosts.warnings),
             can_share_rules=True,
         ).run()

@@ -13,7 +13,7 @@ from cilia.client.gateways.urls import Url, decide_url, nearest_gateways
 from cilia.client.verdicts.frontend_lookup import Frontend
 from cilia.client.verdicts.frontends import MAX_EVALUATED, explain_in_cluster
 from cilia.client.verdicts.node_drops import NodeDrops
-from cilia.contracts.explanations import BackendVerdict, Explained, ExplainFlow, PeerSelector
+from cilia.contracts.explanations import BackendVerdict, Explained, ExplainFlow, PeerSelector, Side
 from cilia.contracts.gateway_labels import replica_labels
 from cilia.contracts.gateway_routes import Filters, Match, RouteBackend, RouteRule, Upstream
 from cilia.contracts.gateways import GatewayOptions
@@ -37,7 +37,9 @@ class ExplainedBackend(Struct, frozen=True):
     policy: Explained | None = None
     """The strictest verdict from the gateway to an endpoint. Its ``backends`` lists them all."""
     bypasses_egress: bool = False
-    """The client's own egress policy would deny a direct connection to that endpoint."""
+    """The client's default deny or a Baseline Deny would stop a direct connection."""
+    denied_by: Side | None = None
+    """The client's egress verdict on an endpoint, if the gateway enforces it."""
 
 
 class ExplainedUrl(Struct, frozen=True):
@@ -62,7 +64,7 @@ class ExplainedUrl(Struct, frozen=True):
     """Routes for the host that do not take the request -> the reason."""
     notes: tuple[str, ...]
     mirrors: tuple[ExplainedBackend, ...] = ()
-    """The Services that get a copy. They do not affect ``allowed``."""
+    """The Services that get a copy. Only their ``denied_by`` affects ``allowed``."""
 
 
 async def explain_url(state: Gateways, url: Url, client: PeerSelector | None, gateway: str = "") -> ExplainedUrl:
@@ -108,7 +110,7 @@ class _Path:
             await self.state.read_services({each.upstream.service for each in rule.backends if each.upstream})
             backends = [await self._explain_backend(rule, each) for each in rule.backends]
             mirrors = await self._explain_mirrors(rule)
-        reason = next(self._obstacles(policy, backends), "")
+        reason = next(self._obstacles(policy, backends, mirrors), "")
         return ExplainedUrl(
             url=self.url.text,
             gateway=self.state.name_of(self.gateway),
@@ -181,11 +183,12 @@ class _Path:
         ]
         results = [await self._evaluate(each) for each in flows]
         verdicts = tuple(BackendVerdict(*each, result.allowed) for each, result in zip(endpoints, results, strict=True))
-        flow, strictest = min(zip(flows, results, strict=True), key=lambda pair: pair[1].leniency)
         if self.client:
-            direct = await self.drops.evaluate(replace(flow, source=self.client))
-            found = replace(found, bypasses_egress=not direct.egress.allowed)
-        return replace(found, policy=replace(strictest, backends=verdicts))
+            direct = [(await self.drops.evaluate(replace(each, source=self.client))).egress for each in flows]
+            denied_by = next((each for each in direct if each.is_denied_explicitly), None)
+            is_open = all(each.allowed for each in direct)
+            found = replace(found, bypasses_egress=not (is_open or denied_by), denied_by=denied_by)
+        return replace(found, policy=replace(min(results, key=lambda each: each.leniency), backends=verdicts))
 
     async def _explain_mirrors(self, rule: RouteRule) -> list[ExplainedBackend]:
         """A copy has passed the filters of the backend that gets the original."""
@@ -228,7 +231,9 @@ class _Path:
             return replace(request, server_name=upstream.tls.server_name)
         return replace(request, server_name="") if decision.listener and decision.listener.certificates else request
 
-    def _obstacles(self, policy: Explained | None, backends: list[ExplainedBackend]) -> Iterator[str]:
+    def _obstacles(
+        self, policy: Explained | None, backends: list[ExplainedBackend], mirrors: list[ExplainedBackend]
+    ) -> Iterator[str]:
         decision, used = self.decision, [each for each in backends if each.weight]
         if policy and not policy.allowed:
             yield "the connection from the client to the gateway is denied"
@@ -243,6 +248,9 @@ class _Path:
         service = self.state.services.get(self.gateway)
         if service and service.pending and not (service.balancer_ips or service.external_ips):
             yield f"the gateway has no address: {service.pending}"
+        for each in (*used, *mirrors):
+            if each.denied_by:
+                yield f"the client's egress policy denies {each.service}"
         for each in used:
             if each.problem:
                 yield each.problem

@@ -131,7 +131,6 @@ def check_policies(summary: PolicySummary | None) -> Iterator[Check]:
         yield Check("enforcement", Level.OK, f"mode {summary.mode}, audit off")
     for files in summary.broken_files:
         yield Check("policy files", Level.WARNING, f"{files}: not enforced as written; 'cilia policy watch' prints why")
-    yield from (Check("egress denials", Level.WARNING, text) for text in summary.bypasses)
     counts = {each: summary.conditions[each] for each in Condition if each in summary.conditions}
     stored = ", ".join((f"{summary.policies} stored", *(f"{number} {each}" for each, number in counts.items())))
     if summary.stragglers:

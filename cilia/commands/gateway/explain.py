@@ -7,7 +7,7 @@ from msgspec.structs import replace
 
 from cilia.client.explanations import describe_explanation
 from cilia.client.flows.descriptions import with_port
-from cilia.client.gateways.explanation import ExplainedUrl, explain_url
+from cilia.client.gateways.explanation import ExplainedBackend, ExplainedUrl, explain_url
 from cilia.client.gateways.state import Gateways
 from cilia.client.gateways.urls import read_url
 from cilia.client.session import Session
@@ -15,6 +15,7 @@ from cilia.commands.arguments import Parsers, add_namespace, add_output, add_rep
 from cilia.commands.output import say
 from cilia.commands.session import with_session
 from cilia.contracts.explanations import PeerSelector
+from cilia.contracts.names import display_key
 from cilia.policy.explain.request_input import read_header
 
 
@@ -82,10 +83,17 @@ def _describe(explained: ExplainedUrl) -> Iterator[str]:
             for each in backend.policy.backends:
                 yield f"  endpoint {with_port(each.address, each.port)} {each.pod}: {'allowed' if each.allowed else 'denied'}"
             yield from (f"  {line}" for line in describe_explanation(replace(backend.policy, backends=())))
+        yield from _describe_denial(backend)
         if backend.bypasses_egress and explained.allowed:
-            yield "  note: the client's egress policy denies this backend, but does not apply behind the gateway"
+            yield "  note: the client may not connect to this backend directly, but no rule denies it explicitly"
     for mirror in explained.mirrors:
         verdict = "allowed" if mirror.policy and mirror.policy.allowed else "network policy denies the copy"
         yield f"mirror {mirror.service}:{mirror.port}: {mirror.problem or verdict}"
+        yield from _describe_denial(mirror)
     yield from (f"not used: {key}: {reason}" for key, reason in explained.other_routes.items())
     yield from (f"note: {each}" for each in explained.notes)
+
+
+def _describe_denial(backend: ExplainedBackend) -> Iterator[str]:
+    for path in backend.denied_by.rules if backend.denied_by else ():
+        yield f"  denied to the client by {display_key(path.policy)} {path.rule}"

@@ -32,6 +32,7 @@ from cilia.policy.observed.comparison import SOME_NODES, FlowChange, PolicyDiff
 from cilia.policy.observed.egress import SourceChange, compare_sources
 from cilia.policy.observed.families import ONE_FAMILY
 from cilia.policy.observed.flows import with_names
+from cilia.policy.observed.gateways import THROUGH_GATEWAY
 from cilia.policy.observed.usage import RuleUse, count_rule_usage
 
 
@@ -168,9 +169,11 @@ def print_diff(output: Output, found: PolicyDiff) -> None:
     of_nodes = sum(SOME_NODES in each.uncertainty for each in found.uncertain)
     if of_nodes:
         inform(f"{count(of_nodes, 'flow')} uncertain: the name and the IP family of a flow's node are not recorded")
-    if len(found.uncertain) > of_nodes:
+    if of_gateways := sum(THROUGH_GATEWAY in each.uncertainty for each in found.uncertain):
+        inform(f"{count(of_gateways, 'flow')} uncertain: the routes that a gateway's client uses are not recorded")
+    if of_requests := len(found.uncertain) - of_nodes - of_gateways:
         inform(
-            f"{count(len(found.uncertain) - of_nodes, 'flow')} uncertain: "
+            f"{count(of_requests, 'flow')} uncertain: "
             "the verdict depends on HTTP requests, which are recorded only while a port is proxied, "
             "and without host, headers and query (docs/guides/http-tools.md)"
         )

@@ -12,7 +12,7 @@ from itertools import chain
 
 from cilia.policy.engine.authentication import select_listed_pods
 from cilia.policy.engine.mapstate import RuleEntry, expand_rule
-from cilia.policy.engine.rules import Action, Policy, Rule, Spec
+from cilia.policy.engine.rules import Action, Policy, Rule, Spec, Tier
 from cilia.policy.engine.selector_index import SelectorIndex
 from cilia.policy.engine.selectors import ANY_POD, NO_SELECTIONS, Selection, tests_only_cluster
 from cilia.policy.engine.tiers import Step, ordered_rules, steps_of
@@ -64,6 +64,12 @@ class BoundSpec:
             for each in peers or ()
             if each.may_select_our_pods and not (each.selector.is_by_address or tests_only_cluster(each.selector))
         )
+
+    @cached_property
+    def denies_egress(self) -> bool:
+        """Whether it enforces an explicit denial (:mod:`~.explicit_denials`)."""
+        is_explicit = not self.spec.audit and self.spec.tier is not Tier.BASELINE
+        return is_explicit and any(rule.egress and rule.deny for rule in self.spec.rules)
 
     @cached_property
     def limited(self) -> frozenset[Selection]:

@@ -36,7 +36,7 @@ from cilia.policy.engine.peer_table import PeerTable
 from cilia.policy.engine.raw_paths import with_raw_paths
 from cilia.policy.engine.rules import LabelView, Policy, Prefix, PrefixGroup, Selector, Spec
 from cilia.policy.engine.secret_scope import without_foreign_secrets
-from cilia.policy.engine.selectors import Peer
+from cilia.policy.engine.selectors import Peer, Selection
 from cilia.policy.engine.service_index import ServiceIndex
 from cilia.policy.engine.service_peers import with_peers
 from cilia.policy.engine.shards import INIT, Shards
@@ -164,6 +164,16 @@ class Engine:
     def select(self, selector: Selector) -> Iterable[Identity]:
         """Return the identities that a selector selects."""
         return self._index.select(selector)
+
+    @property
+    def bound_specs(self) -> BoundSpecs:
+        """The specs for pods with their resolved selectors, for read-only use."""
+        return self._specs
+
+    def selections_of(self, peer: Peer) -> Set[Selection]:
+        """Return the selectors in use that select a real or hypothetical peer."""
+        is_indexed = peer is self._index.peer(peer.identity)
+        return self._index.selecting(peer.identity) if is_indexed else self._index.match(peer)
 
     def specs_of(self, subject: Identity) -> list[tuple[str, Spec]]:
         """Return the enforced specs that select a subject, each with its policy's key."""

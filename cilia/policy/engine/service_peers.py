@@ -53,15 +53,20 @@ def peers_of(parts: Sequence[ServicePart], *, deny: bool) -> Iterator[Selector]:
     service, listed = parts[0], listed_prefixes(parts)
     yield from (Selector((Requirement(CIDR, str(prefix), Operator.EXISTS),)) for prefix in listed)
     if service.selector:
-        labels = sorted((*service.selector.items(), (NAMESPACE, service.service.partition("/")[0])))
-        requirements = tuple(Requirement("k8s", key, Operator.IN, (value,)) for key, value in labels)
-        yield Selector(requirements, clusters=Clusters.ALL if service.is_global else Clusters.LOCAL)
+        yield select_pods(service)
     elif may_be_gateway(service.service):  # its slices lag behind its replicas during a rollout
         yield select_replicas(service.service)
     listed += (parse_prefix(address) for part in parts for address in part.pod_addresses)
     if listed:
         ipv4, ipv6 = (frozenset(int(each[0]) for each in listed if each.version == version) for version in (4, 6))
         yield Selector((NAMESPACED,), listed=AddressList(ipv4, ipv6, one_suffices=deny))
+
+
+def select_pods(service: ServicePart) -> Selector:
+    """Return the selector of a Service that has one."""
+    labels = sorted((*service.selector.items(), (NAMESPACE, service.service.partition("/")[0])))
+    requirements = tuple(Requirement("k8s", key, Operator.IN, (value,)) for key, value in labels)
+    return Selector(requirements, clusters=Clusters.ALL if service.is_global else Clusters.LOCAL)
 
 
 def listed_prefixes(parts: Sequence[ServicePart]) -> list[Prefix]:

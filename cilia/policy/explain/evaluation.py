@@ -251,7 +251,7 @@ class Evaluator:
         if found is None:
             specs = [
                 (key, spec)
-                for key in sorted(self._candidate_policies(subject.peer))
+                for key in sorted(self.engine.policies_of(subject.peer))
                 for spec in self._policies[key].specs
                 if selects(spec.subject, subject.peer)
             ]
@@ -264,10 +264,6 @@ class Evaluator:
                 )
             self._applying[subject.peer] = found
         return found
-
-    def _candidate_policies(self, subject: Peer) -> set[str]:
-        """Return the keys of at least those policies that select a subject."""
-        return self.engine.policies_of(subject)
 
     def _admits_host(self, subject: FlowEnd, specs: Iterable[tuple[str, Spec]]) -> bool:
         """Return True if the subject's own node may reach it by default.

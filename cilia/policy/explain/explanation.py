@@ -26,6 +26,7 @@ from cilia.contracts.http_requests import HttpRequest
 from cilia.contracts.networks import is_network_key
 from cilia.contracts.protocols import protocol_name
 from cilia.policy.engine.engine import Engine
+from cilia.policy.engine.explicit_denials import Destination, deciding_specs, is_denied
 from cilia.policy.engine.mapstate import NameLookup, lookup_in
 from cilia.policy.engine.rules import Authentication, Rule, Tier
 from cilia.policy.engine.selectors import selects
@@ -127,6 +128,7 @@ def explain_side(evaluator: Evaluator, subject: FlowEnd, peer: FlowEnd, packet: 
         assumption=evaluated.assumption,
         secrets=_needed_secrets(evaluated),
         tiers=evaluated.tiers,
+        is_denied_explicitly=egress and _is_denied_explicitly(evaluator.engine, subject, peer, packet),
     )
     is_final = evaluated.rules and not evaluated.reaches_baseline
     if evaluated.allowed or is_final or evaluated.because in (VerdictReason.PROHIBITED, VerdictReason.REFUSED):
@@ -139,6 +141,11 @@ def explain_side(evaluator: Evaluator, subject: FlowEnd, peer: FlowEnd, packet: 
         ),
         suggestion=allow_policy(subject, peer, packet, egress=egress, home=evaluator.engine.home, layer7=layer7),
     )
+
+
+def _is_denied_explicitly(engine: Engine, client: FlowEnd, server: FlowEnd, packet: Packet) -> bool:
+    destination = Destination(server.peer, packet.protocol, packet.port, server.ip_version)
+    return client.is_subject and is_denied(deciding_specs(engine, client.peer), destination)
 
 
 def _family_notes(evaluator: Evaluator, subject: FlowEnd, peer: FlowEnd, packet: Packet) -> tuple[str, ...]:

@@ -14,6 +14,7 @@ from cilia.policy.observed.egress import SourceChange
 from cilia.policy.observed.evaluator import FlowEvaluator, is_audited
 from cilia.policy.observed.families import choose_family
 from cilia.policy.observed.flows import ObservedFlow, name_of
+from cilia.policy.observed.gateways import find_denied_clients
 from cilia.policy.observed.node_ends import NodeEnds
 from cilia.policy.observed.resets import find_envoy_reset
 from cilia.policy.observed.uncertainty import find_uncertainty, may_allow_more
@@ -99,11 +100,13 @@ def compare(
     reset: list[FlowChange] = []
     audited: list[FlowChange] = []
     same: dict[bool, list[ObservedFlow]] = {True: [], False: []}
+    at_gateways = {id(flow): reason for flow, reason in find_denied_clients(flows, before, after)}
     for flow in flows:
         variant, doubt = _choose_node(nodes.variants(flow) if nodes else {}, before, after) or (flow, "")
         variant, note = choose_family(variant, before, after)
         old, evaluated = before.evaluate_recorded(variant) if before else None, after.evaluate_recorded(variant)
         passed, uncertainty = _baseline_verdict(flow, old, evaluated)
+        doubt = doubt or (at_gateways.get(id(flow), "") if passed and evaluated.allowed else "")
         if before and old and (reason := _find_reset(variant, (before, after), old, evaluated)):
             reset.append(structs.replace(_flow_change(flow, evaluated), reset_reason=reason))
         if doubt or (uncertainty and (passed or flow.request)):

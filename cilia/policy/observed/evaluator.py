@@ -1,6 +1,6 @@
 """Evaluates recorded flows against a set of current or proposed policies."""
 
-from collections.abc import Iterable, Mapping, Set
+from collections.abc import Callable, Iterable, Mapping, Sequence, Set
 from dataclasses import replace
 from functools import cache, partial
 from itertools import starmap
@@ -12,6 +12,7 @@ from cilia.contracts.protocols import IpProtocol
 from cilia.contracts.service_parts import ServicePart
 from cilia.policy.engine.engine import Engine
 from cilia.policy.engine.events import PolicyPut, ServiceChanged
+from cilia.policy.engine.explicit_denials import Destination, DestinationIndex, deciding_specs
 from cilia.policy.engine.options import Mode, Options
 from cilia.policy.engine.rules import Policy
 from cilia.policy.explain.clauses import Clause
@@ -130,6 +131,23 @@ class FlowEvaluator:
         return self.evaluate(
             flow.source, flow.destination, flow.packet, resolvers=flow.resolvers, ip_version=flow.ip_version
         )
+
+    def index_denials(self, flows: Sequence[ObservedFlow]) -> Callable[[RecordedPeer], int]:
+        """Return a function that gives the mask of the flows' destinations that a pod is denied
+        explicitly (:mod:`cilia.policy.engine.explicit_denials`).
+        """
+        engine = self._evaluator.engine
+        destinations = [
+            Destination(self._ends.find(each.destination).peer, each.packet.protocol, each.packet.port)
+            for each in flows
+        ]
+        find = cache(DestinationIndex(engine, destinations).find_denied)
+
+        def find_denied(source: RecordedPeer) -> int:
+            client = self._ends.find(source)
+            return find(deciding_specs(engine, client.peer)) if client.is_subject and not self._audit else 0
+
+        return find_denied
 
     def has_dns_rule(self, flow: ObservedFlow) -> bool:
         """Return True if a DNS rule inspects a flow."""

@@ -168,6 +168,7 @@ class Api:
             if request.revision:
                 await self._confirm_revision(request.revision)
                 await self._ipcache.peers.wait_released(request.addresses, request.identity)
+                await self._holds.confirming_pod.emit(request)
             await self._ipcache.peers.wait(request.addresses, request.identity)
         return Empty()
 

@@ -6,6 +6,7 @@ from cilia.contracts.gateways import GatewayOptions
 from cilia.gateway.matching.paths import HIDDEN_PARENT
 from cilia.xds.messages import FROM_SUPERVISOR, Message, extension
 from services.gateway.resources import limits
+from services.gateway.resources.denials import DENIAL_FILTER
 from services.gateway.resources.environment import Environment
 from services.gateway.resources.filters import CORS_FILTER, GRPC_WEB_FILTER
 from services.gateway.resources.retries import IDEMPOTENT_METHODS, NO_RETRY_RESET
@@ -34,7 +35,7 @@ def connection_manager(
         "filters.network.http_connection_manager.v3.HttpConnectionManager",
         stat_prefix=STAT_PREFIX,
         rds={"route_config_name": table, "config_source": FROM_SUPERVISOR},
-        http_filters=[_special_cases(), CORS_FILTER, GRPC_WEB_FILTER, _ROUTER],
+        http_filters=[_special_cases(), CORS_FILTER, GRPC_WEB_FILTER, DENIAL_FILTER, _ROUTER],
         upgrade_configs=[{"upgrade_type": each} for each in environment.upgrades],
         use_remote_address=True,
         xff_num_trusted_hops=options.trusted_hops,

@@ -1,7 +1,7 @@
 """Keeps the routes of each listener of a gateway, and builds its filter chains and resources."""
 
 from abc import ABC, abstractmethod
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from functools import cached_property
 
 from cilia.contracts.gateway_routes import BackendProtocol, GatewayRoute
@@ -14,11 +14,12 @@ from cilia.xds.session import ROUTES, Key
 from services.gateway.resources import streams, tls
 from services.gateway.resources.clusters import Clusters, cluster_resources
 from services.gateway.resources.connection_manager import connection_manager
+from services.gateway.resources.denials import Denials
 from services.gateway.resources.encoding import EXTENSION
 from services.gateway.resources.environment import Environment
 from services.gateway.resources.hosts import Hosts, misdirected_host, route_table
 from services.gateway.resources.routes import route_entries
-from services.gateway.resources.sockets import filter_chain, port_name
+from services.gateway.resources.sockets import denying_chain, filter_chain, port_name, udp_proxy
 
 
 @dataclass(frozen=True, slots=True)
@@ -29,6 +30,7 @@ class Context:
     clusters: Clusters
     key_pairs: tls.KeyPairs
     options: GatewayOptions
+    denials: Denials = field(default_factory=Denials)
 
     def connection_manager(self, table: str, *, verifies_clients: bool = False) -> Message:
         """Return the network filter that serves a route table."""
@@ -41,7 +43,8 @@ class Listener(ABC):
     Attributes:
         name: Start of its resources' names. It survives a change of the listener's own name.
         foreign: The host names of other listeners that this one must not serve.
-        piece: Its filter chains; for plain HTTP, its virtual hosts. :meth:`build` sets it.
+        piece: Its filter chains; for plain HTTP its virtual hosts, and for UDP its proxy.
+            :meth:`build` sets it.
     """
 
     def __init__(self, part: str, spec: GatewayListener, context: Context) -> None:
@@ -103,7 +106,7 @@ class _HttpListener(Listener):
     def put_route(self, part: str, route: GatewayRoute | None) -> None:
         self._hosts.remove(part)
         if route:
-            entries = list(route_entries(part, route, self.spec, self._context.clusters))
+            entries = list(route_entries(part, route, self.spec, self._context.clusters, self._context.denials))
             self._hosts.add(part, route, self._hostnames(route), entries)
 
     def _build(self) -> tuple[bytes, dict[Key, bytes]]:
@@ -142,10 +145,15 @@ class _StreamListener(Listener):
         if self.spec.protocol is ListenerProtocol.UDP:
             route = winners[self.spec.hostname]
             endpoints = streams.udp_endpoints(route.rules[0] if route else None, self._context.clusters)
-            return b"", cluster_resources(port_name(self.spec.port, is_udp=True), BackendProtocol.UDP, endpoints)
+            proxy = udp_proxy(self.spec.port, streams.denied_clients(route, self._context.denials))
+            return proxy, cluster_resources(port_name(self.spec.port, is_udp=True), BackendProtocol.UDP, endpoints)
         self._built = {each: self._built.get(each) or self._build_host(*each) for each in sorted(winners.items())}
         built = self._built.values()
-        return b"".join(chain for chain, _, _ in built), {key: proxy for _, key, proxy in built}
+        chains = [chain for chain, _, _ in built]
+        for host, route in self._built:
+            if denied := streams.denied_clients(route, self._context.denials):
+                chains.append(denying_chain(denied, host if self.spec.protocol in TLS_PROTOCOLS else None))
+        return b"".join(chains), {key: proxy for _, key, proxy in built}
 
     def _winners(self) -> dict[str, GatewayRoute | None]:
         own, listeners = self.spec.hostname, self.foreign | {self.spec.hostname}

@@ -14,6 +14,7 @@ from cilia.gateway.matching.order import MatchRank, match_rank
 from cilia.gateway.matching.paths import matched_path
 from cilia.xds.messages import Message
 from services.gateway.resources.clusters import Clusters
+from services.gateway.resources.denials import Denials, route_guard
 from services.gateway.resources.encoding import encode, encode_json
 from services.gateway.resources.filters import GRPC_WEB_FILTER, combine, header_fields, path_rewrite, redirect_action
 from services.gateway.resources.retries import own_policy
@@ -49,7 +50,9 @@ def host_condition(**matcher: object) -> bytes:
     return encode(_ROUTE, match={"headers": [{"name": ":authority", "string_match": matcher}]})
 
 
-def route_entries(part: str, route: GatewayRoute, listener: GatewayListener, clusters: Clusters) -> Iterator[Entry]:
+def route_entries(
+    part: str, route: GatewayRoute, listener: GatewayListener, clusters: Clusters, denials: Denials
+) -> Iterator[Entry]:
     """Yield an entry for each match of a route."""
     # gRPC clients must get UNAVAILABLE, which Envoy derives from 503.
     failure = {"status": 503 if route.source.lower().startswith("grpcroute") else 500}
@@ -71,6 +74,8 @@ def route_entries(part: str, route: GatewayRoute, listener: GatewayListener, clu
                 elif share.upstream:
                     cluster = {"cluster": clusters.name(share.upstream, bool(rule.retry))}
                     more = retry + (_GRPC_WEB if share.upstream.protocol is BackendProtocol.HTTP2 else b"")
+                    copies = (each.upstream for each in share.filters.mirrors if each.per_million)
+                    more += route_guard(denials.guarded((share.upstream, *copies)))
                     routes.append(
                         encode(_ROUTE, **fields, route=cluster | _forward(rule, match, share, clusters)) + more
                     )

@@ -5,15 +5,19 @@ these messages only name routes, backends and keys, and never contain them.
 """
 
 import socket
+from collections.abc import Sequence
 from typing import Final
 
 from cilia.contracts.gateways import GatewayOptions
 from cilia.xds.messages import Message, extension
 from cilia.xds.session import LISTENER
 from services.gateway.resources import limits
-from services.gateway.resources.encoding import encode_json
+from services.gateway.resources.encoding import encode, encode_json
 from services.gateway.resources.startup import STAT_PREFIX
 
+NO_CLUSTER: Final = "closed"
+"""No cluster has this name, so Envoy closes the connection or drops the datagram."""
+_DATAGRAM_SIZE: Final = {"max_rx_datagram_size": limits.MAX_DATAGRAM_BYTES}
 _KEEPALIVE: Final = (
     (socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1),
     (socket.IPPROTO_TCP, socket.TCP_KEEPIDLE, limits.KEEPALIVE["keepalive_time"]),
@@ -41,17 +45,48 @@ def tcp_listener(port: int, addresses: tuple[str, ...], options: GatewayOptions,
 
 
 def udp_listener(port: int, addresses: tuple[str, ...]) -> bytes:
-    """Return a listener that forwards datagrams to the cluster with its own name."""
-    size = {"max_rx_datagram_size": limits.MAX_DATAGRAM_BYTES}
-    route = extension("filters.udp.udp_proxy.v3.Route", cluster=port_name(port, is_udp=True))
+    """Return a listener, to which :func:`udp_proxy` must be appended."""
+    fields = {"udp_listener_config": {"downstream_socket_config": _DATAGRAM_SIZE}}
+    return encode_json(LISTENER, _bind(port, addresses, is_udp=True) | fields)
+
+
+def udp_proxy(port: int, denied: Sequence[str]) -> bytes:
+    """Return the field of a UDP listener that forwards datagrams to the cluster with its own name.
+
+    Args:
+        denied: The addresses whose datagrams are dropped.
+    """
+
+    def route(cluster: str) -> Message:
+        return {"action": extension("filters.udp.udp_proxy.v3.Route", cluster=cluster)}
+
+    matcher: Message = {"on_no_match": route(port_name(port, is_udp=True))}
+    if denied:
+        source = extension("matching.common_inputs.network.v3.SourceIPInput")
+        matcher["matcher_tree"] = {
+            "input": source,
+            "exact_match_map": {"map": dict.fromkeys(denied, route(NO_CLUSTER))},
+        }
     proxy = extension(
         "filters.udp.udp_proxy.v3.UdpProxyConfig",
         stat_prefix=STAT_PREFIX,
-        matcher={"on_no_match": {"action": route}},
-        upstream_socket_config=size,
+        matcher=matcher,
+        upstream_socket_config=_DATAGRAM_SIZE,
     )
-    fields = {"listener_filters": [proxy], "udp_listener_config": {"downstream_socket_config": size}}
-    return encode_json(LISTENER, _bind(port, addresses, is_udp=True) | fields)
+    return encode_json(LISTENER, {"listener_filters": [proxy]})
+
+
+def denying_chain(denied: Sequence[str], server_name: str | None) -> bytes:
+    """Return a filter chain that closes the connections of some addresses."""
+    ranges = [{"address_prefix": each, "prefix_len": {"value": 128 if ":" in each else 32}} for each in denied]
+    match = _chain_match(server_name) | {"direct_source_prefix_ranges": ranges}
+    return encode(LISTENER, filter_chains=[{"filter_chain_match": match}])
+
+
+def _chain_match(server_name: str | None) -> Message:
+    if server_name is None:
+        return {}
+    return {"transport_protocol": "tls", "server_names": [server_name] if server_name else []}
 
 
 def filter_chain(network_filter: Message | None, server_name: str | None, tls: Message | None = None) -> bytes:
@@ -64,10 +99,7 @@ def filter_chain(network_filter: Message | None, server_name: str | None, tls: M
     """
     chain: Message = {"filters": [network_filter] if network_filter else []}
     if server_name is not None:
-        chain["filter_chain_match"] = {
-            "transport_protocol": "tls",
-            "server_names": [server_name] if server_name else [],
-        }
+        chain["filter_chain_match"] = _chain_match(server_name)
     if tls:
         chain |= {"transport_socket": tls, "transport_socket_connect_timeout": limits.HANDSHAKE_TIMEOUT}
     return encode_json(LISTENER, {"filter_chains": [chain]})

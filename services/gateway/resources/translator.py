@@ -1,12 +1,13 @@
 """Translates a gateway incrementally. The same input gives the same bytes in any order."""
 
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import replace
 from typing import Final
 
 from cilia.contracts.gateway_routes import GatewayRoute
 from cilia.contracts.gateways import GatewayListener, GatewayOptions, ListenerProtocol
-from cilia.gateway.matching.decision import Part
+from cilia.gateway.matching.decision import HTTP_PROTOCOLS, Part
+from cilia.net.gateway_link import DeniedBackends, upstreams_of
 from cilia.xds.session import Key
 from services.gateway.resources.checks import check_route
 from services.gateway.resources.clusters import Clusters
@@ -74,6 +75,18 @@ class Translator:
         self._ports = {key: port for key, port in self._ports.items() if port.listeners}
         return self._output.take_changes()
 
+    def put_denials(self, groups: Mapping[str, DeniedBackends | None], clients: Mapping[str, str | None]) -> None:
+        """Apply changes of the denied clients. The next :meth:`update` returns their resources."""
+        denials = self._context.denials
+        before = {name: denials.guarded(upstreams_of(route)) for name, route in self._routes.items() if groups}
+        denials.put_groups(groups)
+        denials.put_clients(clients)
+        for name, guarded in before.items():
+            if guarded != denials.guarded(upstreams_of(route := self._routes[name])):
+                self._attach(name, route, _listeners_of(route))
+        if groups or clients:
+            self._touch(lambda listener: listener.protocol not in HTTP_PROTOCOLS)
+
     def _put_options(self, options: GatewayOptions) -> None:
         context = self._context
         names = [options.client_certificate] if options.client_certificate else []
@@ -116,9 +129,13 @@ class Translator:
             self._attached[listener].remove(name)
             if not self._attached[listener]:
                 del self._attached[listener]
-        for listener in before | after:
+        self._attach(name, None, before - after)
+        self._attach(name, route, after)
+
+    def _attach(self, name: str, route: GatewayRoute | None, listeners: Iterable[str]) -> None:
+        for listener in listeners:
             if port := self._port_of.get(listener):
-                port.listeners[listener].put_route(name, route if listener in after else None)
+                port.listeners[listener].put_route(name, route)
                 port.touch(port.listeners[listener])
 
     def _touch(self, is_affected: Callable[[GatewayListener], bool]) -> None:

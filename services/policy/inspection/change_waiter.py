@@ -27,6 +27,7 @@ from cilia.contracts.realisation import SERVICE_KEYS, Realised, WaitRealised
 from cilia.errors import Refused
 from cilia.rpc.fanout import Fanout
 from cilia.rpc.node_poll import NO_RESPONSE, NodePoll, summarize_reasons
+from services.policy.gateways.requests import GatewayDenials
 from services.policy.hosts.progress import affected_nodes, wait_for_hosts
 from services.policy.inspection.change_scope import ChangeScope, scope_of_policies, scope_of_services
 from services.policy.realisation.waiter import MAX_SECONDS, RevisionWaiter, first_obstacle
@@ -42,6 +43,7 @@ class ChangeWaiter:
 
     informer: PolicyInformer
     revisions: RevisionWaiter
+    gateways: GatewayDenials
 
     async def wait(self, request: WaitRealised) -> Realised:
         """Wait until a change is usable. On timeout, return the stragglers and their reasons."""
@@ -83,7 +85,12 @@ class ChangeWaiter:
             subjects, unconfirmed = scope.subjects if request.keys else None, Revision(0)
             progress = await self.revisions.wait(WaitRealised(revision, deadline - now()), subjects)
         poll = NodePoll()
-        if not progress.complete or await finishes_within(deadline - now(), self._ask_nodes(poll, scope, unconfirmed)):
+
+        async def ask() -> None:
+            await self._ask_nodes(poll, scope, unconfirmed)
+            await self.gateways.wait_enforced(poll, revision, scope.subjects)
+
+        if not progress.complete or await finishes_within(deadline - now(), ask()):
             return progress
         nodes, late = tuple(each for each in progress.nodes if each.node not in poll.late), tuple(sorted(poll.late))
         return replace(progress, complete=False, nodes=nodes, stragglers=late, reasons=summarize_reasons(poll.late))

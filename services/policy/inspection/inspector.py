@@ -48,7 +48,6 @@ from services.policy.changes.layer7 import stored_layer7_warnings
 from services.policy.changes.plan import object_key
 from services.policy.changes.tiers import tier_warnings
 from services.policy.hosts.progress import Unsettled, find_lacking, find_unsettled, select_nodes, with_host_problem
-from services.policy.inspection.bypasses import BypassWarnings
 from services.policy.inspection.traits import Traits, find_conditions, read_traits
 from services.policy.realisation.waiter import RevisionWaiter
 from services.policy.resolution.informer import PolicyInformer
@@ -74,7 +73,6 @@ class Inspector:
     def __init__(self, informer: PolicyInformer, waiter: RevisionWaiter) -> None:
         self._informer = informer
         self._waiter = waiter
-        self.bypasses = BypassWarnings(waiter.bus, informer)
         self._traits: dict[str, Traits] = {}
 
     @property
@@ -109,8 +107,7 @@ class Inspector:
         states, current = await self._states(policies, late, unsettled), self._informer.resolver.current
         layer7 = await stored_layer7_warnings(self._informer, spreads)
         async for key, found in self._map_in_batches([*spreads], lambda key: stored_policy_warnings(current(), key)):
-            warnings = layer7.get(key, ()) + found + policies[key].warnings + self.bypasses.of_policy(key)
-            states[key] = structs.replace(states[key], warnings=warnings)
+            states[key] = structs.replace(states[key], warnings=layer7.get(key, ()) + found + policies[key].warnings)
         for key, found in (await tier_warnings(self._informer, spreads, {})).items():
             states[key] = structs.replace(states[key], warnings=states[key].warnings + found)
         return PolicyStates(states, spreads)
@@ -120,10 +117,8 @@ class Inspector:
         policies = await self._read_traits(InspectPolicies(tuple(self._informer.stored)))
         if ENFORCEMENT_KEY in policies and Condition.UNREADABLE not in policies[ENFORCEMENT_KEY].conditions:
             del policies[ENFORCEMENT_KEY]
-        late, conditions, bypasses = await asyncio.gather(
-            self._waiter.stragglers(CONFIRM_SECONDS),
-            self._count_conditions([*policies.values()]),
-            self.bypasses.of_cluster(),
+        late, conditions = await asyncio.gather(
+            self._waiter.stragglers(CONFIRM_SECONDS), self._count_conditions([*policies.values()])
         )
         cluster = self._enforcement()
         return PolicySummary(
@@ -136,7 +131,6 @@ class Inspector:
             tuple(self._informer.nodes.nodes),
             authenticating=() if cluster.audit or cluster.mode is Mode.NEVER else await self._authenticating(policies),
             settings=await self._informer.turns.run(self._settings),
-            bypasses=bypasses,
         )
 
     def _settings(self) -> inspection.EngineSettings:

@@ -44,6 +44,7 @@ class ConfirmingNodeFinder:
     Args:
         wait_known: Handles the requests that do not set ``list_confirming``.
         poll: Asks the nodes that may lag for their revision, for at most the given seconds.
+        find_gateways: Returns the nodes whose gateways deny an identity some backend.
     """
 
     def __init__(
@@ -51,7 +52,9 @@ class ConfirmingNodeFinder:
         informer: PolicyInformer,
         wait_known: Callable[[WaitKnown], Awaitable[Realised]],
         poll: Callable[[float], Awaitable[object]],
+        find_gateways: Callable[[Identity], Iterable[NodeName]] = lambda _: (),
     ) -> None:
+        self._find_gateways = find_gateways
         self._informer = informer
         self._wait_known = wait_known
         self._poll = poll
@@ -123,10 +126,11 @@ class ConfirmingNodeFinder:
         """
         informer, engine = self._informer, self._informer.resolver.current()
         self._read_replaced()
+        gateways = set(self._find_gateways(request.identity))
         # The engine includes dry runs, which may never be stored.
         tried = {key for desired in informer.resolver.pending_dry_runs for key in desired}
         pod = engine.peer(request.identity)
-        separated = self._nodes_of(engine.networks.denying(pod)) if pod else set()
+        separated = gateways | self._nodes_of(engine.networks.denying(pod)) if pod else set()
         if pod is None or ((engine.audit or engine.mode is Mode.NEVER) and ENFORCEMENT_KEY not in tried):
             return separated, set()
         owners = [make_peer(request.identity, labels, home=engine.home) for labels in previous]

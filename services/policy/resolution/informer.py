@@ -21,6 +21,7 @@ import msgspec
 
 from cilia.concurrency.time_slice import TimeSlice
 from cilia.contracts.explanations import Explained, ExplainFlow
+from cilia.contracts.gateway_denials import backends_keys
 from cilia.contracts.gateway_secrets import access_keys
 from cilia.contracts.host_policy import is_host_version
 from cilia.contracts.identities import PREFIX_SCOPE
@@ -56,6 +57,7 @@ from services.policy.resolution.events import (
 )
 from services.policy.resolution.firewalls import KnownHosts
 from services.policy.resolution.gateway_access import GatewayAccess
+from services.policy.resolution.gateway_backends import GatewayBackends
 from services.policy.resolution.identity_nodes import IdentityNodes
 from services.policy.resolution.journal import Journal
 from services.policy.resolution.layout import layout_key, shared_epoch
@@ -94,6 +96,7 @@ class PolicyInformer(BaseInformer):
     journal: Journal = field(default_factory=Journal)
     unreadable: Unreadable = field(default_factory=Unreadable)
     gateways: GatewayAccess = field(default_factory=GatewayAccess)
+    backends: GatewayBackends = field(default_factory=GatewayBackends)
     is_shared: bool = False
     """``resolved`` has the shared form. ``turns`` guards this."""
 
@@ -112,6 +115,7 @@ class PolicyInformer(BaseInformer):
             address_keys(keys),
             layout_key(keys),
             access_keys(keys),
+            backends_keys(keys),
             keys.secrets_version,
             keys.node_labels,
             keys.stale,
@@ -137,8 +141,10 @@ class PolicyInformer(BaseInformer):
         if isinstance(step, Reset):
             await self._reload(step)
             self.gateways.apply(step, self.keys)
+            self.backends.apply(step, self.keys)
             return
         self.gateways.apply(step, self.keys)
+        self.backends.apply(step, self.keys)
         await self._apply_changes(step)
         for event in step.events:
             if event.key.startswith(self.keys.nodes):
@@ -149,7 +155,9 @@ class PolicyInformer(BaseInformer):
 
     def _record_node(self, key: str, value: bytes | None) -> None:
         row = self.unreadable.guard(key, partial(msgspec.json.decode, value, type=Node), None) if value else None
-        self.ledger.record_absence(NodeName(key.removeprefix(self.keys.nodes)), is_absent=bool(row and row.is_absent))
+        name = NodeName(key.removeprefix(self.keys.nodes))
+        self.ledger.record_absence(name, is_absent=bool(row and row.is_absent))
+        self.backends.put_node(name, row)
 
     def named_prefixes(self) -> frozenset[str]:
         """Return the prefixes that stored policies name."""
@@ -229,6 +237,7 @@ class PolicyInformer(BaseInformer):
             newest = max((each.revision for each in stored.values()), default=Revision(0))
             self.ledger.start(Revision(step.revision), newest=newest, nodes=self.nodes.nodes)
             self.ledger.absent.clear()
+            self.backends.forget_nodes()
             for record in node_rows:
                 self._record_node(record.key, record.value)
 
@@ -274,6 +283,9 @@ class PolicyInformer(BaseInformer):
         self, revision: Revision, events: Sequence[Event], resolved: ResolvedChanges, stored_ns: int
     ) -> None:
         time_slice, policies = TimeSlice(), self._index_events(events)
+        if resolved.subjects:
+            self.backends.touch()
+        self.backends.note(events)
         if policies:
             self.journal.record(revision, policies, self.stored, _edited_identities(resolved))
         for key, row in policies.items():
@@ -325,9 +337,13 @@ class PolicyInformer(BaseInformer):
             match event:
                 case PolicyEvent(key, row):
                     policies[key] = row
-                case EndpointEvent():
+                case EndpointEvent(_, pod):
+                    running = self.nodes.counts
+                    count, is_first = len(running), pod is not None and pod.identity not in running
                     if self.nodes.apply_event(event):
                         self.ledger.forget_node(event.key.node)
+                    if is_first or len(running) < count:  # only identities with pods are backends
+                        self.backends.touch()
         return policies
 
 

@@ -11,7 +11,7 @@ from dataclasses import dataclass
 from itertools import count
 
 from cilia.contracts.explanations import Explained, ExplainFlow
-from cilia.contracts.identities import PREFIX_SCOPE, PROVISIONAL_SCOPE
+from cilia.contracts.identities import PREFIX_SCOPE, PROVISIONAL_SCOPE, Reserved
 from cilia.contracts.ids import Identity
 from cilia.contracts.labels import from_canonical
 from cilia.contracts.messages import Problem, ProblemCode
@@ -28,7 +28,8 @@ from cilia.policy.engine.names import NameLists, names_by_spec, names_in
 from cilia.policy.engine.node_criteria import API_SERVER
 from cilia.policy.engine.options import Options
 from cilia.policy.engine.reserved import labels_of_prefix
-from cilia.policy.engine.rules import parse_prefix
+from cilia.policy.engine.rules import Prefix, parse_prefix
+from cilia.policy.engine.selectors import Peer, make_peer
 from cilia.policy.engine.service_peers import prefixes_behind
 from cilia.policy.errors import PolicyError
 from cilia.policy.explain.hosts import explain_with_hosts
@@ -146,7 +147,7 @@ class EngineResolver:
     def set_form(self, *, is_shared: bool) -> None:
         """Switch to the shared or the flat form. All published rows may change."""
         if is_shared != self._engine.is_shared:
-            self._roll_back_all().set_shared(is_shared)
+            self.without_trials().set_shared(is_shared)
 
     def has_api_server(self) -> bool:
         """Return True if any address belongs to the entity ``kube-apiserver``."""
@@ -179,7 +180,7 @@ class EngineResolver:
             return resolved_changes(trial.differences, trial.layered)
         changes = list(self._translate(events))
         if self._trials and any(map(self._may_affect_policy, changes)):
-            self._roll_back_all()
+            self.without_trials()
         self.counters.resolutions += bool(changed)
         return resolved_changes(*self._apply(changes))
 
@@ -321,7 +322,7 @@ class EngineResolver:
             missing = (labels for labels in wanted if labels not in there)
             yield from map(engine.IdentityPut, map(Identity, count(PROVISIONAL_SCOPE)), missing)
 
-    def _roll_back_all(self) -> Engine:
+    def without_trials(self) -> Engine:
         """Roll back all trials, and return the engine, which then matches etcd."""
         self._roll_back_from(0)
         return self._engine
@@ -349,8 +350,8 @@ class EngineResolver:
         Raises:
             Refused: The source, the destination or the port is unknown.
         """
-        engine = self._roll_back_all()
-        directory = self.directory(nodes, remote)
+        engine = self.without_trials()
+        directory = self._directory(nodes, remote)
         try:
             return explain_with_hosts(
                 engine, request, directory, find_firewalls(engine, request, directory.nodes, hosts)
@@ -358,7 +359,19 @@ class EngineResolver:
         except PolicyError as error:
             raise Refused(Problem(ProblemCode.NOT_FOUND, str(error))) from error
 
-    def directory(self, nodes: Sequence[Node], remote: RemoteRows | None = None) -> ClusterDirectory:
+    def find_pod(self, address: str) -> Identity:
+        """Return the identity of the local pod with an address, or 0. This scans all endpoints."""
+        rows = (row for row in self._endpoints.search(address) if address in (row.ipv4, row.ipv6))
+        return next((row.identity for row in rows), Identity(0))
+
+    def find_node(self, address: Prefix, *, is_node: bool) -> Peer | None:
+        """Return a node or an API server as the pods of other nodes see it; None for all else."""
+        if stored := self._addresses.get(str(address)):
+            identity = Identity(Reserved.REMOTE_NODE if is_node else Reserved.KUBE_APISERVER)
+            return make_peer(identity, from_canonical(stored.labels), named=self._engine.named)
+        return self._engine.peer(Identity(Reserved.REMOTE_NODE)) if is_node else None
+
+    def _directory(self, nodes: Sequence[Node], remote: RemoteRows | None) -> ClusterDirectory:
         """Return a directory of the local pods, some nodes, and some rows of remote clusters."""
         pods, machines, networks = remote or RemoteRows([], [], {})
         labels, cluster, search = self._engine.labels, self._engine.home.name, self._endpoints.search

@@ -58,6 +58,7 @@ OPTIONAL_PERMISSION: Final = re.compile(
     r"|\.mesh-probe$|\.ipam\.cordon$| \$SRV\."
     r"|\.watch-[a-z]+$|\.docker-(state|subnets)$|\.ipam\.subnet\."
     r"|\.gateway(s|workloads|status)\b|\.gateway-await$|/objects/|loadbalancer\b.*\.request\.\*\.status$"
+    r"|\.gateway-denials\.|\.denials-wait$"
     r"|policy\b.*\.request\.(policy|\*)\.status$"
 )
 """Permissions that format 2 lacked. They serve the setting ``flows``, BGP and L2 policies, service

@@ -4,7 +4,6 @@ import json
 
 import pytest
 
-from laboratory.wait import block_until
 from tests.cluster.http.web import PORT, PUBLIC
 from tests.gateway.cluster.site import HOST
 
@@ -46,24 +45,6 @@ def test_isolated_backend_reaches_itself_through_the_gateways_service(site):
         check(site, "dropped", client=site.web)
         with site.applied(policy("out", "shop", {}, egress=[{"toServices": [service]}])):
             check(site, 200, client=site.web)
-
-
-def test_status_names_a_route_around_an_egress_denial_until_its_listener_is_denied(site):
-    def denying(*rules):
-        return policy("no-web", "shop", {}, egress=[{"toEntities": ["all"]}], egressDeny=rules)
-
-    def warning_for(port):
-        return f"shop/web:80 through port {port}/TCP of the gateway"
-
-    backend = {"toEndpoints": [{"matchLabels": {"app": "web"}}]}
-    listener = {"toEntities": ["ingress"], "toPorts": [{"ports": [{"port": "80", "protocol": "TCP"}]}]}
-    with site.applied(denying(backend)):
-        check(site, 200, client=site.web)
-        block_until(lambda: warning_for(80) in site.attempt("status").stdout)
-        site.apply(denying(backend, listener))
-        check(site, "dropped", client=site.web)
-        assert site.get() == 200
-        block_until(lambda: warning_for(443) in (text := site.attempt("status").stdout) and warning_for(80) not in text)
 
 
 def test_replica_cannot_be_relabelled(site):

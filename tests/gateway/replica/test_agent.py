@@ -4,12 +4,13 @@ import asyncio
 import signal
 import ssl
 from types import SimpleNamespace
-from unittest.mock import AsyncMock, Mock
+from unittest.mock import DEFAULT, AsyncMock, Mock
 
 import pytest
 from msgspec.structs import replace
 
 from cilia.contracts.agent import AwaitSecrets
+from cilia.contracts.gateway_denials import POLICY_GATEWAY_DENIALS, Denials
 from cilia.contracts.gateway_labels import replica_labels
 from cilia.contracts.gateways import AwaitGateway, GatewayKey, GatewayPart, gateway_shard
 from cilia.contracts.secrets import Secret, SecretsFetched
@@ -41,6 +42,10 @@ class Agent:
         self.table = Mock(TableSubscriber, **{"sequence.return_value": 7, "has_unread.return_value": False})
         self.table.rows.return_value = {GatewayKey(GATEWAY, name): GatewayPart(each) for name, each in PARTS.items()}
         self.table.changes.return_value = AsyncMock()
+        self.balancer.sequence_of = lambda _: 7
+        self.bus.call.side_effect = lambda call, *_, **__: (
+            Denials(7, "", ()) if call is POLICY_GATEWAY_DENIALS else DEFAULT
+        )
 
     def start(self):
         config, flows = (
@@ -95,7 +100,10 @@ async def test_restarted_agent_without_secrets_leaves_the_key_and_sends_backends
     agent.bus.call.side_effect = Unavailable("policy", "it is down")
     agent.set_backend(8002)
     agent.start()
-    assert "could not be fetched" in (await wait_until(agent.gateways.warnings))[0]
+    await wait_until(lambda: len(agent.gateways.warnings()) == 2)
+    secret, denials = agent.gateways.warnings()
+    assert "could not be fetched" in secret
+    assert "may lack changes of policy" in denials
     assert ((await agent.wait()).obstacle, await get("/app", 443)) == ("", (200, "8002"))
 
 

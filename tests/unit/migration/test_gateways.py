@@ -124,7 +124,8 @@ BACKEND = {
     [
         ("job", [f"egress: [{{{GATEWAY}}}]"], "bypass"),
         ("job", ["egress: [{toServices: [{k8sService: {serviceName: cilium-gateway-a}}]}]"], "bypass"),
-        ("job", ["egress: [{toEntities: [all]}]", "egressDeny: [{toEndpoints: [{matchLabels: {tier: a}}]}]"], "bypass"),
+        ("job", ["egress: [{toEntities: [all]}]", "egressDeny: [{toEndpoints: [{matchLabels: {tier: a}}]}]"], ""),
+        ("job", [f"egress: [{{{GATEWAY}}}]", "egressDeny: [{toEndpoints: [{matchLabels: {tier: a}}]}]"], ""),
         ("job", [f"egress: [{{{PORT % 80}}}]"], "bypass"),
         ("job", [f"egress: [{{{GATEWAY}}}, {{{WEB}, {HTTP % 8080}}}]"], "bypass"),
         ("job", [f"egress: [{{{GATEWAY}}}]", f"egress: [{{{WEB}, {PORT % 8080}}}]"], ""),

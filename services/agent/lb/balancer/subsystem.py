@@ -19,7 +19,7 @@ from cilia.contracts import loadbalancer
 from cilia.contracts.agent import LoopName, LoopStatus
 from cilia.contracts.loadbalancer import AwaitServices, ServicesInForce, ServiceTraced, TraceService
 from cilia.contracts.messages import ProblemCode
-from cilia.contracts.services import BACKENDS, SERVICES, SHARDS, ZONE_LABEL
+from cilia.contracts.services import BACKENDS, SERVICES, SHARDS, ZONE_LABEL, shard_of
 from cilia.contracts.tables import ONE_SHARD
 from cilia.datapath.rcu import synchronize_rcu
 from cilia.diagnostics.metrics import Metrics
@@ -96,6 +96,10 @@ class BalancerSubsystem(Subsystem):
     def place(self) -> Place:
         """The name and zone of this node."""
         return self._tracer.here
+
+    def sequence_of(self, service: str) -> int:
+        """Return a revision that is no older than the view of a Service."""
+        return max(table.sequence(shard_of(service)) for table in self._feeds)
 
     def set_zone(self, zone: str) -> None:
         """Set the node's zone, which affects the selection of backends."""

@@ -37,6 +37,7 @@ class Feed:
 
     Attributes:
         sequence: Sequence of the parts in ``entries``; 0 until they are complete.
+        lacks_denials: ``entries`` has no denials yet, because the policy component is away.
         unknown: Entries without a current value, and since when.
         secrets: Names of the secrets that the parts use.
         deadline: Time at which :meth:`advance` must run again.
@@ -45,6 +46,7 @@ class Feed:
     def __init__(self, look_up: Callable[[EntryKey], object], log: LogSettings) -> None:
         self.entries: dict[EntryKey, bytes] = {(EntryKind.LOG, ""): msgspec.msgpack.encode(log)}
         self.sequence = 0
+        self.lacks_denials = False
         self.unknown: dict[EntryKey, float] = {}
         self.secrets: set[str] = set()
         self.deadline: float | None = None
@@ -57,6 +59,11 @@ class Feed:
         self._users = Counter[EntryKey]()
         self._by_service: dict[str, set[EntryKey]] = {}
         self._stale: set[EntryKey] = set()
+
+    @property
+    def backends(self) -> set[str]:
+        """The names of the backends that the parts use, including the held parts."""
+        return {name for keys in self._by_service.values() for _, name in keys}
 
     @property
     def obstacle(self) -> str:
@@ -90,8 +97,12 @@ class Feed:
         """Record that any secret may have changed."""
         self._stale.update((EntryKind.SECRET, name) for name in self.secrets)
 
-    def advance(self, now: float) -> Steps[None]:
-        """Bring ``entries`` up to date. They change in one step, at the end."""
+    def advance(self, now: float, denials: dict[EntryKey, bytes | None] | None = None) -> Steps[None]:
+        """Bring ``entries`` up to date. They change in one step, at the end.
+
+        Args:
+            denials: Changes of the denied clients. That step takes and clears them.
+        """
         changes: dict[EntryKey, bytes | None] = {}
         was_unknown, sequence = set(self.unknown), self.sequence
         stale, self._stale = self._stale | self.unknown.keys(), set()
@@ -106,6 +117,9 @@ class Feed:
         for key in [each for each in self._stale if each not in self._users]:
             self._stale.remove(key)
             self._refresh(key, now, changes)
+        if denials:
+            changes |= denials
+            denials.clear()
         # A replica may have its own copy of an entry that was unknown.
         changed = [key for key, value in changes.items() if self.entries.get(key) != value or key in was_unknown]
         for key in changed:

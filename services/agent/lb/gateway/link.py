@@ -40,6 +40,7 @@ class ReplicaLink:
         self.changed, self.readiness_changed = Signal[[]](), Signal[[]]()
         self._feed, self._on_requests = feed, on_requests
         self._unsent: set[EntryKey] | None = None  # None means all
+        self._lacked_denials = False
         self._wakeup = Wakeup()
         self._number = time.time_ns()  # differs from the numbers of the previous agent
         self._progressed_at = time.monotonic()
@@ -53,6 +54,11 @@ class ReplicaLink:
     def has_left(self) -> bool:
         """Whether the replica has finished draining."""
         return self.status.is_draining and not self.status.sequence
+
+    @property
+    def is_down(self) -> bool:
+        """Whether the replica is known not to serve."""
+        return self.status is not _UNLINKED and not self.status.sequence
 
     def serves(self, number: int) -> bool:
         """Return True if Envoy serves the update with this number, or a later one."""
@@ -134,12 +140,16 @@ class ReplicaLink:
             self._progressed_at = time.monotonic()
         self._number += 1
         feed, keys, self._unsent = self._feed, self._unsent, set()
+        if self._lacked_denials and not feed.lacks_denials:
+            keys = None
+        self._lacked_denials = feed.lacks_denials
         return Update(
             number=self._number,
             sequence=feed.sequence,
             entries={key: feed.entries.get(key) for key in (feed.entries if keys is None else keys)},
             is_full=keys is None,
             unknown=tuple(key for key in feed.unknown if key not in feed.entries),
+            lacks_denials=feed.lacks_denials,
         )
 
     async def _receive(self, reader: asyncio.StreamReader) -> None:

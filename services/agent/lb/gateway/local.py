@@ -7,20 +7,24 @@ from functools import partial
 from itertools import islice
 from typing import Final, NamedTuple
 
+import msgspec
+
 from cilia.bus import Bus
 from cilia.concurrency.notify import Broadcast, Wakeup, finishes_within
 from cilia.concurrency.time_slice import run_sliced
-from cilia.contracts.agent import AwaitSecrets
+from cilia.contracts.agent import AwaitAddresses, AwaitSecrets
+from cilia.contracts.gateway_denials import AwaitDenials
 from cilia.contracts.gateways import AwaitGateway, GatewayKey, GatewayPart, GatewayReplicas, gateway_shard
 from cilia.contracts.ids import EndpointId
 from cilia.contracts.layer7 import SecretRef
 from cilia.errors import Unavailable
-from cilia.net.gateway_link import EntryKey, EntryKind, Requests, split_backends_name
+from cilia.net.gateway_link import EntryKey, EntryKind, Requests, Target, split_backends_name
 from cilia.proxy.files import LogSettings
 from cilia.table.subscriber import TableSubscriber
 from services.agent.config import Config
 from services.agent.lb.balancer.subsystem import BalancerSubsystem
 from services.agent.lb.gateway.backends import select_targets
+from services.agent.lb.gateway.denials import DenialCache
 from services.agent.lb.gateway.feed import Feed, NotKnown
 from services.agent.lb.gateway.link import ReplicaLink
 from services.agent.pods.endpoint.store import Pod
@@ -29,6 +33,7 @@ from services.agent.security.proxy.secrets import SecretCache
 MAX_WAIT_SECONDS: Final = 30.0
 CATCH_UP_SECONDS: Final = 0.2
 """Longest wait for other changes that may have preceded a change of routes."""
+_decode_targets: Final = msgspec.msgpack.Decoder(tuple[Target, ...]).decode
 
 
 class Sources(NamedTuple):
@@ -52,13 +57,18 @@ class LocalGateway:
         proxy = sources.config.proxy
         log = LogSettings(enabled=proxy.flows, query=proxy.flow_query, headers=proxy.flow_headers)
         self._feed = Feed(self._look_up, log)
+        self._feed.lacks_denials = True
         self._secrets = SecretCache(sources.bus, sources.config.node, {}, self._on_secrets, gateway=name)
         self._wanted_secrets: set[str] = set()
+        self._changed_at: dict[str, int] = {}
+        """The revision of each Service whose new backends wait for the denials."""
         self._touched = set(sources.table.rows(self.shard))
         self._tasks: dict[EndpointId, asyncio.Task[None]] = {}
         self._families: set[int] = set()
         self._wakeup, self._progressed = Wakeup(), Broadcast()
-        self._begun_rounds = self._ended_rounds = 0
+        self._denials = DenialCache(sources.bus, sources.config.node, name, self._wakeup.set)
+        self._awaits_denials = False
+        self._begun_rounds = self._settled_round = 0
 
     def set_replicas(self, pods: Sequence[Pod], group: asyncio.TaskGroup) -> None:
         """Start the links of new replicas in ``group``, and end those of former ones."""
@@ -91,6 +101,8 @@ class LocalGateway:
             for name, reason in islice(replica.refused.items(), 1):
                 yield f"{subject} does not serve {name or 'its options'}: {reason}"
         yield from (f"gateway {self._name}: {problem}" for problem in self._secrets.problems()[:1])
+        if self._denials.problem:
+            yield f"gateway {self._name} may lack changes of policy: {self._denials.problem}"
 
     async def await_sequence(self, request: AwaitGateway) -> GatewayReplicas:
         """Wait until the replicas serve a sequence, and the backends that the agent has now."""
@@ -120,12 +132,41 @@ class LocalGateway:
             except TimeoutError:
                 raise Unavailable(f"gateway {self._name}", "it has not loaded the secrets in time") from None
 
+    async def await_denials(self, request: AwaitDenials) -> str:
+        """Wait until the replicas enforce a revision's denials. Return the obstacle, if any."""
+        self._denials.require(request.revision)
+        if await finishes_within(
+            min(request.timeout_seconds, MAX_WAIT_SECONDS), self._confirm_denials(request.revision)
+        ):
+            return ""
+        replicas = (each.describe() for each in self.links.values() if not each.is_down)
+        late = (f"its replica {each.pod} lacks the change: {each.obstacle}" for each in replicas if each.obstacle)
+        return f"gateway {self._name}: {self._denials.problem or next(late, 'it is still loading the change')}"
+
+    async def await_client(self, pod: AwaitAddresses) -> None:
+        """Wait until the replicas deny a new pod what they must. The caller must set a timeout."""
+        denials = self._denials
+        await self._wait_while_serving(lambda: denials.require(pod.revision))
+        if pod.identity in denials.clients.group_of:
+            await self._wait_while_serving(lambda: {*map(denials.clients.identity_at, pod.addresses)} <= {pod.identity})
+            await self._confirm_denials(pod.revision)
+
+    async def _confirm_denials(self, revision: int) -> None:
+        await self._wait_while_serving(lambda: self._denials.require(revision) and not self._denials.clients.changes)
+        numbers = {link: link.probe() for link in self.links.values()}
+        await self._progressed.wait_until(
+            lambda: all(link.is_down or link.serves(numbers.get(link, 0)) for link in self.links.values())
+        )
+
+    async def _wait_while_serving(self, is_done: Callable[[], bool]) -> None:
+        await self._progressed.wait_until(lambda: is_done() or all(each.is_down for each in self.links.values()))
+
     async def _confirm(self, sequence: int, numbers: dict[ReplicaLink, int]) -> None:
         """Wait until the replicas confirm an update with all that the agent knows now."""
         begun, feed = self._begun_rounds, self._feed
         self._wakeup.set()
         await self._progressed.wait_until(
-            lambda: not self.links or (self._ended_rounds > begun and feed.sequence >= sequence)
+            lambda: not self.links or (self._settled_round > begun and feed.sequence >= sequence)
         )
         numbers.update({link: link.probe() for link in self.links.values()})
         await self._progressed.wait_until(
@@ -139,6 +180,7 @@ class LocalGateway:
         try:
             async with asyncio.TaskGroup() as group:
                 group.create_task(self._secrets.run())
+                group.create_task(self._denials.run())
                 await balancer.wait_tables()  # before that, a Service would seem to be deleted
                 while True:
                     await self._advance()
@@ -160,13 +202,24 @@ class LocalGateway:
             rows, touched, self._touched = table.rows(self.shard), self._touched, set()
             parts = {key.name: rows.get(key) for key in touched if key.gateway == self._name}
             await run_sliced(self._feed.put_parts(parts, table.sequence(self.shard)))
-        await run_sliced(self._feed.advance(time.monotonic()))
+            self._denials.set_backends(self._feed.backends)
+        if self._denials.revision or self._denials.problem:
+            await self._advance_feed()
         # The replicas of a deleted gateway drain with their last keys. New ones are refused.
         if (wanted := self._feed.secrets if self._feed.exists else set()) != self._wanted_secrets:
             self._wanted_secrets = set(wanted)
             self._secrets.set_wanted(SecretRef(*name.partition("/")[::2]) for name in self._wanted_secrets)
-        self._ended_rounds += 1
+        if self._denials.problem or not self._awaits_denials:
+            self._settled_round = self._begun_rounds
         self._progressed.notify()
+
+    async def _advance_feed(self) -> None:
+        feed, has_denials, self._awaits_denials = self._feed, self._denials.revision > 0, False
+        await run_sliced(feed.advance(time.monotonic(), self._denials.clients.changes))
+        if has_denials and feed.lacks_denials:
+            feed.lacks_denials = False
+            feed.changed.emit(())
+        self._denials.set_backends(feed.backends)
 
     def _look_up(self, key: EntryKey) -> object:
         if key[0] == EntryKind.SECRET:
@@ -178,10 +231,29 @@ class LocalGateway:
         if key not in self._feed.entries and (service in directory.changed or service in directory.torn):
             raise NotKnown
         view = directory.views.get(service)
-        return select_targets(view, port, is_udp=is_udp, here=here, families=self._families) if view else None
+        targets = select_targets(view, port, is_udp=is_udp, here=here, families=self._families) if view else None
+        if targets and not self._are_checked(key, service, targets):
+            self._awaits_denials = True
+            raise NotKnown
+        self._changed_at.pop(service, None)
+        return targets
+
+    def _are_checked(self, key: EntryKey, service: str, targets: Sequence[Target]) -> bool:
+        """Return True if Envoy may get backends, because the denials are no older than they are.
+
+        Without the policy component, only a Service that is new to the gateway has to wait.
+        """
+        if not self._denials.revision:
+            return True  # the replica refuses a Service that is new to it
+        old = _decode_targets(self._feed.entries[key]) if key in self._feed.entries else ()
+        if {(each.address, each.port) for each in targets} <= {(each.address, each.port) for each in old}:
+            return True
+        revision = self._changed_at.setdefault(service, self._sources.balancer.sequence_of(service))
+        return (self._denials.require(revision) or bool(self._denials.problem)) and key[1] in self._denials.covered
 
     def _on_service(self, name: str, *_views: object) -> None:
         if self._feed.touch_service(name):
+            self._changed_at.pop(name, None)
             self._wakeup.set()
 
     def _on_secrets(self) -> None:

@@ -9,7 +9,8 @@ from typing import TYPE_CHECKING
 
 from cilia.bus import Bus
 from cilia.concurrency.notify import Signal, Wakeup
-from cilia.contracts.agent import AwaitSecrets
+from cilia.contracts.agent import AwaitAddresses, AwaitSecrets
+from cilia.contracts.gateway_denials import AGENT_DENIALS_WAIT, AwaitDenials, DenialsEnforced
 from cilia.contracts.gateway_labels import gateway_of
 from cilia.contracts.gateways import AGENT_GATEWAY_AWAIT, GATEWAYS, AwaitGateway, GatewayReplicas
 from cilia.contracts.ids import EndpointId
@@ -56,8 +57,8 @@ class GatewaySubsystem(Subsystem):
         return {"gateways": self._run}
 
     def calls(self) -> Calls:
-        """Return the handler that waits for a gateway's replicas."""
-        return AGENT_GATEWAY_AWAIT.handled_by(self._await_gateway)
+        """Return the handlers that wait for the replicas."""
+        return AGENT_GATEWAY_AWAIT.handled_by(self._await_gateway) | AGENT_DENIALS_WAIT.handled_by(self._await_denials)
 
     def warnings(self) -> Iterable[str]:
         """Return the replicas that are late, or that refuse a part."""
@@ -66,6 +67,15 @@ class GatewaySubsystem(Subsystem):
     async def await_secrets(self, request: AwaitSecrets) -> None:
         """Wait until the replicas use the current values of some secrets. Raises Unavailable."""
         await asyncio.gather(*(each.await_secrets(request) for each in self._gateways.values()))
+
+    async def await_client(self, pod: AwaitAddresses) -> None:
+        """Wait until the replicas deny a new pod what they must. The caller must set a timeout."""
+        for gateway in [*self._gateways.values()]:
+            await gateway.await_client(pod)
+
+    async def _await_denials(self, request: AwaitDenials) -> DenialsEnforced:
+        obstacles = await asyncio.gather(*(each.await_denials(request) for each in self._gateways.values()))
+        return DenialsEnforced(next(filter(None, obstacles), ""))
 
     async def _await_gateway(self, request: AwaitGateway) -> GatewayReplicas:
         gateway = self._gateways.get(request.gateway)

@@ -21,6 +21,7 @@ from typing import Final
 from cilia.bus import Bus
 from cilia.concurrency.notify import AsyncSignal, Wakeup
 from cilia.concurrency.time_slice import TimeSlice
+from cilia.contracts.agent import AwaitAddresses
 from cilia.contracts.ids import EndpointId, Identity, NodeName, Revision
 from cilia.contracts.tables import ONE_SHARD, Node
 from cilia.datapath.errors import MapFull
@@ -96,8 +97,8 @@ class TrafficHolds:
         self._previous = previous
         self._revisions: dict[Identity, Revision] = {}
         """The revision that the policy component last named for each identity."""
-        self._known_to_host = {pod.identity for pod in endpoints if pod.id not in self._inherited}
-        """Identities whose pods need not wait for this node's host policy."""
+        self._known_here = {pod.identity for pod in endpoints if pod.id not in self._inherited}
+        """Identities whose pods need not wait for a revision on this node."""
         self._wakeup = Wakeup()
         self._large_retries = asyncio.Semaphore(LARGE_RETRIES)
         self._blocks: dict[tuple[str, ...], tuple[Prefix, ...]] = {}
@@ -106,6 +107,8 @@ class TrafficHolds:
         """Nodes whose pods this node does not know (:mod:`~.absent_nodes`). They cannot confirm."""
         self.before_adoption = AsyncSignal[[]]()
         """Awaited before any hold of the previous agent can end."""
+        self.confirming_pod = AsyncSignal[AwaitAddresses]()
+        """Awaited before this node confirms a new pod of any node."""
 
     def __len__(self) -> int:
         return len(self._holds) + len(self._inherited)
@@ -165,15 +168,23 @@ class TrafficHolds:
         # A pod that is only renumbered can wait for the policy component without any harm.
         may_ask_all = previous is None or previous.labels != pod.labels
         hold = await self._find_hold(pod, revision, sorted(labels), may_ask_all=may_ask_all)
-        if self._wait_for_host and self._node in hold.nodes and pod.identity not in self._known_to_host:
-            await self._wait_for_host(hold.revision)
-        self._known_to_host.add(pod.identity)
+        if self._node in hold.nodes:
+            await self._confirm_here(pod, Revision(0) if pod.identity in self._known_here else hold.revision)
+        self._known_here.add(pod.identity)
         hold.nodes.update(self._nodes_in_map(pod.id), *(each.unconfirmed for each in owners))
         hold.nodes.discard(self._node)
         await self._request_confirmations(pod, hold)
         hold.nodes |= self.absent
         self._store(pod.id, hold)
         self._previous.remove(pod.addresses)
+
+    async def _confirm_here(self, pod: Pod, revision: Revision) -> None:
+        """Wait for this node's host policy and gateways, because no hold covers the own node."""
+        if revision and self._wait_for_host:
+            await self._wait_for_host(revision)
+        await self.confirming_pod.emit(
+            AwaitAddresses(tuple(filter(None, pod.addresses)), pod.identity, revision=revision)
+        )
 
     def forget(self, pod: Pod) -> None:
         """Remove the hold of a disconnected pod, and remember that the pod had its addresses."""
@@ -227,9 +238,9 @@ class TrafficHolds:
             await asyncio.sleep(RETRY_SECONDS)
         if len(self._revisions) >= MAX_REMEMBERED:
             self._revisions.clear()
-            self._known_to_host.clear()
+            self._known_here.clear()
         if self._revisions.get(pod.identity) != listed.revision:
-            self._known_to_host.discard(pod.identity)
+            self._known_here.discard(pod.identity)
         self._revisions[pod.identity] = listed.revision
         rows = self._rows  # their names take no further memory
         nodes = {rows[each].name if each in rows else each for each in listed.confirming}

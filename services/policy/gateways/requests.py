@@ -1,0 +1,174 @@
+"""Keeps the gateways' denials up to date, and gives them to the agents.
+
+Every replica computes them after each change that may matter. Without a gateway, it does nothing.
+"""
+
+import asyncio
+import logging
+import time
+from collections.abc import Collection
+from functools import partial
+from hashlib import blake2s
+from typing import Final
+
+from msgspec.json import encode
+
+from cilia.bus import Bus
+from cilia.concurrency.notify import Broadcast, finishes_within
+from cilia.concurrency.time_slice import Steps
+from cilia.contracts.gateway_denials import (
+    AGENT_DENIALS_WAIT,
+    AwaitDenials,
+    Denials,
+    DenialsEnforced,
+    FetchDenials,
+    backends_keys,
+)
+from cilia.contracts.ids import Identity, NodeName, Revision
+from cilia.contracts.messages import Problem, ProblemCode
+from cilia.errors import Refused, Unavailable
+from cilia.kvstore import KvstoreError
+from cilia.policy.engine.gateways import select_replicas
+from cilia.rpc.fanout import Fanout
+from cilia.rpc.node_poll import NodePoll
+from services.policy.gateways.computation import DenialComputation, Groups
+from services.policy.resolution.gateway_backends import GatewayNode
+from services.policy.resolution.informer import PolicyInformer
+
+log = logging.getLogger(__name__)
+
+TURN_SECONDS: Final = 0.01
+"""Time after which a computation releases the engine."""
+COMPUTE_SECONDS: Final = 20.0
+AGENT_SECONDS: Final = 1.0
+PRUNE_SECONDS: Final = 60.0
+
+
+class GatewayDenials:
+    """The denials of all gateways."""
+
+    def __init__(self, bus: Bus, informer: PolicyInformer) -> None:
+        self._bus, self._informer, self._inputs = bus, informer, informer.backends
+        self._computation: DenialComputation | None = None
+        self._groups: Groups = {}
+        self._changed_at: dict[GatewayNode, Revision] = {}
+        """A revision that is no older than the latest change of a gateway's groups."""
+        self._version = -1
+        self._computed = Broadcast()
+
+    async def run(self) -> None:
+        """Compute the denials after each change, until cancelled."""
+        await self._informer.ready.wait()
+        while True:
+            version, began = self._inputs.version, time.monotonic()
+            if not self._inputs.records:
+                self._computation = None
+            groups = await self._compute() if self._inputs.records else {}
+            for place in groups.keys() | self._groups.keys():
+                if groups.get(place) != self._groups.get(place):
+                    self._changed_at[place] = self._informer.revision
+            self._changed_at = {key: at for key, at in self._changed_at.items() if key in self._inputs.records}
+            self._groups, self._version = groups, version
+            self._computed.notify()
+            await asyncio.sleep(time.monotonic() - began)  # leaves the engine to others half of the time
+            await self._inputs.changed.wait()
+
+    async def _compute(self) -> Groups:
+        informer, groups = self._informer, Groups()
+
+        def compute() -> Steps[None]:
+            informer.resolver.without_trials()
+            self._computation = DenialComputation(
+                informer.resolver, self._inputs, informer.nodes.counts, self._computation
+            )
+            groups.update((yield from self._computation.find_groups()))
+
+        def take_turn() -> bool:
+            began = time.thread_time()
+            return any(time.thread_time() - began > TURN_SECONDS for _ in steps)
+
+        steps = compute()
+        while await informer.turns.run(take_turn):
+            pass
+        return groups
+
+    async def _catch_up(self) -> None:
+        version = self._inputs.version
+        await self._computed.wait_until(lambda: self._version >= version)
+
+    async def fetch(self, request: FetchDenials) -> Denials:
+        """Handle ``policy.gateway-denials``.
+
+        Raises:
+            Refused: The node has no replica of the gateway.
+            Unavailable: etcd does not respond, or this replica is behind.
+        """
+        informer, place = self._informer, GatewayNode(request.gateway, request.node)
+        await informer.reach_in_time(request.at_least)
+        if self._inputs.records.get(place) != request.backends:
+            if not await informer.turns.run(partial(self._has_replica, place)):
+                text = f"node {place.node} has no replica of the gateway {place.gateway}"
+                raise Refused(Problem(ProblemCode.NOT_FOUND, text, "gateway", place.gateway))
+            await informer.reach_in_time(await informer.etcd.put(self._key_of(place), encode(request.backends)))
+        revision = informer.revision
+        if not await finishes_within(COMPUTE_SECONDS, self._catch_up()):
+            raise Unavailable("policy", "it is still computing the gateways' denials")
+        if self._inputs.records.get(place) != request.backends:
+            raise Unavailable("policy", "another request has replaced the gateway's backends")
+        groups = self._groups.get(place, ())
+        digest = blake2s(encode(groups), digest_size=12).hexdigest()
+        return Denials(revision, digest, None if digest == request.known else groups)
+
+    def _has_replica(self, place: GatewayNode) -> bool:
+        replicas = self._informer.resolver.current().select(select_replicas(place.gateway))
+        return any(place.node in self._informer.nodes.counts.get(each, ()) for each in replicas)
+
+    def _key_of(self, place: GatewayNode) -> str:
+        return f"{backends_keys(self._informer.keys)}{place.gateway}/{place.node}"
+
+    def find_nodes(self, client: Identity) -> set[NodeName]:
+        """Return the nodes whose gateways must know a client's address. Hold the engine's lock."""
+        if self._computation is None:
+            return set()
+        engine = self._informer.resolver.without_trials()
+        places = self._computation.find_gateways(engine, peer) if (peer := engine.peer(client)) else ()
+        return {each.node for each in filter(self._has_replica, places)}
+
+    async def wait_enforced(self, poll: NodePoll, revision: Revision, subjects: Collection[Identity]) -> None:
+        """Wait for the gateways that a revision has changed, or that deny some of its subjects."""
+
+        def find_obstacle(_: NodeName, response: DenialsEnforced | Refused) -> str:
+            return response.problem.message if isinstance(response, Refused) else response.obstacle
+
+        if not self._inputs.records:
+            return
+        await self._catch_up()
+        places = [place for place, at in self._changed_at.items() if at >= revision]
+        for place, groups in self._groups.items():
+            if any(each in subjects for group in groups for each in group.identities):
+                places.append(place)
+        if places:
+            nodes = await self._informer.turns.run(lambda: {each.node for each in filter(self._has_replica, places)})
+            await poll.run(Fanout(self._bus, AGENT_DENIALS_WAIT, AwaitDenials(revision)), nodes, find_obstacle)
+
+    async def notify_agents(self) -> None:
+        """Tell agents about changed denials, until cancelled. An agent that misses that polls."""
+        told: dict[GatewayNode, Revision] = {}
+        while True:
+            await self._computed.wait_until(lambda: self._changed_at != told)  # noqa: B023 (awaited at once)
+            nodes = {place.node for place, at in self._changed_at.items() if told.get(place) != at}
+            told = dict(self._changed_at)
+            request = AwaitDenials(self._informer.revision, timeout_seconds=0)
+            await Fanout(self._bus, AGENT_DENIALS_WAIT, request).gather(nodes, AGENT_SECONDS)
+
+    async def prune(self) -> None:
+        """Delete the backends of gateways that have left their nodes, until cancelled."""
+        informer = self._informer
+        while True:
+            await self._computed.wait_until(lambda: bool(self._inputs.records))
+            await asyncio.sleep(PRUNE_SECONDS)
+            gone = await informer.turns.run(lambda: [e for e in self._inputs.records if not self._has_replica(e)])
+            try:
+                await informer.etcd.delete_many([*map(self._key_of, gone)])
+            except (KvstoreError, Unavailable) as error:
+                log.warning("failed to delete the backends of former gateway replicas, will retry: %s", error)

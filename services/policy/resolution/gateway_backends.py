@@ -1,0 +1,113 @@
+"""Caches the backends of gateways, and notices when their denials may change. No I/O."""
+
+from collections.abc import Iterable
+from contextlib import suppress
+from typing import Final, NamedTuple
+
+from msgspec import DecodeError
+from msgspec.json import decode
+
+from cilia.concurrency.notify import Wakeup
+from cilia.contracts.gateway_denials import backends_keys
+from cilia.contracts.ids import Identity, NodeName
+from cilia.contracts.keys import Keys
+from cilia.contracts.tables import Endpoint, Node
+from cilia.kvstore import Changes, Reset
+from cilia.policy.engine.events import ServiceChanged
+from cilia.policy.stored.identity_endpoints import EndpointEvent
+from services.policy.resolution.events import Event
+
+MAX_REMEMBERED_PORTS: Final = 100_000
+
+
+class GatewayNode(NamedTuple):
+    """A gateway's replicas on one node."""
+
+    gateway: str
+    node: NodeName
+
+
+class GatewayBackends:
+    """The stored backends, and the inputs of their denials that the engine lacks.
+
+    Attributes:
+        version: Grows with each change that may alter a denial.
+        listed: The identity of the pod at each address that a Service lists; 0 if there is none.
+        node_addresses: The addresses of all nodes.
+    """
+
+    def __init__(self) -> None:
+        self.records: dict[GatewayNode, tuple[str, ...]] = {}
+        self.version = 0
+        self.changed = Wakeup()
+        self.listed: dict[str, Identity] = {}
+        self.node_addresses: dict[str, NodeName] = {}
+        self._of_node: dict[NodeName, tuple[str, ...]] = {}
+        self._services: set[str] = set()
+        self._named_ports: set[int] = set()
+
+    def apply(self, step: Reset | Changes, keys: Keys) -> None:
+        """Apply a step of etcd. An unreadable record is written again at its agent's next call."""
+        prefix, records = backends_keys(keys), {} if isinstance(step, Reset) else self.records
+        written = [each for each in step.events if each.key.startswith(prefix)]
+        if not written and not isinstance(step, Reset):
+            return
+        records = dict(records)  # the engine's thread may be reading them
+        for event in written:
+            gateway, _, node = event.key.removeprefix(prefix).rpartition("/")
+            records.pop(place := GatewayNode(gateway, NodeName(node)), None)
+            with suppress(DecodeError, UnicodeDecodeError):
+                records[place] = decode(b"" if event.removed else event.record.value, type=tuple[str, ...])
+        if isinstance(step, Reset) or not self.records:  # no events were noted
+            self.listed = {}
+        self.records = records
+        self._services = {name.partition(":")[0] for names in records.values() for name in names}
+        self._services.update(each.gateway for each in records)
+        self.touch()
+
+    def put_node(self, name: NodeName, row: Node | None) -> None:
+        """Record a node's addresses."""
+        old, new = self._of_node.pop(name, ()), (row.ipv4, row.ipv6, *row.addresses) if row else ()
+        if new:
+            self._of_node[name] = new
+        if old != new:
+            for address in old:
+                if self.node_addresses.get(address) == name:
+                    del self.node_addresses[address]
+            self.node_addresses.update(dict.fromkeys(new, name))
+            self.touch()
+
+    def forget_nodes(self) -> None:
+        """Forget all nodes, before they are loaded again."""
+        self._of_node, self.node_addresses = {}, {}
+
+    def note(self, events: Iterable[Event]) -> None:
+        """Take note of a revision's events."""
+        if self.records and any([*map(self._matters, events)]):
+            self.touch()
+
+    def touch(self) -> None:
+        """Record that denials may have changed."""
+        self.version += 1
+        self.changed.set()
+
+    def _matters(self, event: Event) -> bool:
+        match event:
+            case ServiceChanged(_, part):
+                return part is None or part.is_unreadable or part.service in self._services
+            case EndpointEvent(_, None):
+                return False
+            case EndpointEvent(_, row) if row:
+                listed = self.listed.keys() & {row.ipv4, row.ipv6}
+                self.listed.update(dict.fromkeys(listed, row.identity))
+                return self._has_new_ports(row) or bool(listed)
+        return True
+
+    def _has_new_ports(self, row: Endpoint) -> bool:
+        """Return True if a pod may give a Service's named target port another number."""
+        if not row.named_ports or (digest := hash((row.identity, row.named_ports))) in self._named_ports:
+            return False
+        if len(self._named_ports) >= MAX_REMEMBERED_PORTS:
+            self._named_ports.clear()
+        self._named_ports.add(digest)
+        return True
