@@ -14,6 +14,7 @@ from cilia.contracts.redirects import Redirect
 from cilia.contracts.tables import Readers, Row, Table
 
 SHARDS: Final = 16
+_DNS_PORT: Final = 53
 NODE_PORTS: Final = range(30_000, 32_768)
 MAGLEV_SIZES: Final = (251, 509, 1021, 2039, 4093, 8191, 16_381, 32_749, 65_521, 131_071)
 DEFAULT_WEIGHT: Final = 100
@@ -178,6 +179,12 @@ class Service(Row, frozen=True):
     """The nodes whose agents must run a replica of the gateway that has this Service."""
     gateway_labels: tuple[str, ...] = ()
     """Security labels of those replicas; empty unless the loadbalancer made the Service."""
+    outside_dns_ips: tuple[str, ...] = ()
+    """The ``external_ips`` at which port 53 serves only clients outside the cluster."""
+
+    def is_outside_only(self, address: str, port: int) -> bool:
+        """Return True if nodes do not translate an address and port for pods and for themselves."""
+        return port == _DNS_PORT and address in self.outside_dns_ips
 
 
 class BackendKey(Row, frozen=True):

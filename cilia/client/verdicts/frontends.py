@@ -73,12 +73,16 @@ async def _explain(drops: NodeDrops, request: ExplainFlow) -> Explained:
     rows = await _read_backends(session, target)
     serving = {each.node for each in rows.values() if each.state is BackendState.ACTIVE}
     clients = find_clients(direct.source, await drops.find_pods(direct.egress), target, nodes, serving)
+    is_inside = direct.egress.node or direct.egress.because is not VerdictReason.NOT_ENFORCED
+    is_outside_only = target.frontend and target.frontend.service.is_outside_only(target.address, target.port)
+    if is_outside_only and (is_inside or any(not each.is_external for each in clients)):
+        note = f"a Service serves {target.address} port {port} only to clients outside, so the flow leaves untranslated"
+        return replace(direct, egress=replace(direct.egress, notes=(*direct.egress.notes, note)))
     traces = await trace_clients(session, clients, target)
     if target.frontend and not rows and not any(each.backends for each in traces):
         raise NoBackend(target.frontend.name, port)
     if target.frontend and not traces:
         found = await _explain_untraced(drops, request, target.frontend, rows)
-        is_inside = direct.egress.node or direct.egress.because is not VerdictReason.NOT_ENFORCED
         entrances = {(target.node.name, target.port)} if target.node and not is_inside else set()
         return await _with_host_firewalls(drops, request, found, entrances)
     if translated := [each for each in traces if each.is_translated]:

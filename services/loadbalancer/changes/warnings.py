@@ -58,8 +58,8 @@ def _object_warnings(cache: Cache, draft: Draft, spec: ServiceSpec | SliceSpec) 
         return
     if service.pending:
         yield f"the Service is pending: {service.pending}"
-    if cache.tables.name_policies and (suspended := capturing_addresses(service, draft.pools.values())):
-        yield capture_condition(suspended).message
+    if cache.tables.name_policies and (capturing := capturing_addresses(service, draft.pools.values())):
+        yield capture_condition(capturing).message
     choices = service.balancing
     if not choices.is_global and (choices.clusters or choices.cluster_affinity is not Affinity.NONE):
         yield f"the Service uses no remote-cluster backends, because it lacks the annotation {GLOBAL}: 'true'"

@@ -232,12 +232,10 @@ class ServiceTables:
         assign(self.suspects, name, bool(self._catalog.marks[name]) or None)
 
     def _without_dns_capture(self, name: str, row: Service) -> Service:
-        """Remove the suspended external IPs from a row, and update the Service's condition."""
+        """Mark the external IPs that could capture queries, and update the Service's condition."""
         found = capturing_addresses(row, self._catalog.pools.values()) if self.name_policies else []
         self.conditions.set(key_of(name), capture_condition(found) if found else None)
-        if not found:
-            return row
-        return replace(row, external_ips=tuple(each for each in row.external_ips if each not in found))
+        return replace(row, outside_dns_ips=tuple(found)) if found else row
 
     def _with_redirects(self, name: str, row: Service | None) -> Service | None:
         """Add its local redirect policies to a row, and update their conditions."""

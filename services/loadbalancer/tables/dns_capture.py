@@ -1,7 +1,8 @@
 """Keeps Services from answering in place of a DNS server while a policy has ``domainNames``.
 
 An external IP captures the queries that the cluster's DNS forwards to that address. The author of
-the Service could then make an accepted name open any address. No I/O.
+the Service could then make an accepted name open any address. Nodes therefore leave the queries of
+pods and their own untranslated, so that the network decides which server gets them. No I/O.
 """
 
 from collections.abc import Collection
@@ -37,9 +38,10 @@ def capturing_addresses(service: Service, pools: Collection[BalancerPool]) -> li
 
 
 def capture_condition(addresses: Collection[str]) -> Condition:
-    """Return the condition of a Service whose external IPs are suspended."""
+    """Return the condition of a Service whose external IPs serve DNS only to outside clients."""
     return ready_condition(
-        "AddressSuspended",
-        f"spec.externalIPs: {', '.join(addresses)}: not served while a ClusterNetworkPolicy has domainNames, "
-        f"because port {DNS_PORT} could capture DNS queries; remove that port, or use addresses of a LoadBalancer pool",
+        "OutsideOnly",
+        f"spec.externalIPs: {', '.join(addresses)}: port {DNS_PORT} is served only to clients outside the cluster "
+        "while a ClusterNetworkPolicy has domainNames, because it could capture DNS queries; "
+        "let pods use the ClusterIP, or put the address into a LoadBalancer pool",
     )

@@ -6,6 +6,8 @@ import pytest
 
 from cilia.contracts.tables import PolicyObject
 from laboratory.cluster_policies import ALL_PODS, KIND, cluster_policy, egress
+from services.agent.lb.balancer.directory import ServiceView
+from services.agent.lb.balancer.frontends import routes_of
 from services.loadbalancer.tables.change_scope import describe_unready
 from tests.unit.loadbalancer.world import KEYS, POOL, World, pool, service
 
@@ -19,9 +21,18 @@ def stored(peer, shadow="false"):
     return PolicyObject(KIND, "", "names", json.dumps(policy))
 
 
+def frontends(world):
+    """Return the ports that a node serves at the external IP, with True for outside clients."""
+    routes = routes_of(ServiceView(world.row(), {}), "node1")
+    return {(each.port, each.is_external) for route in routes for each in route.frontends if each.address == UPSTREAM}
+
+
 def is_served(world):
+    """Return True if pods and nodes reach the Service's first port. Outside clients always do."""
     assert world.restarted().tables.services == world.tables.services
-    found = UPSTREAM in world.row().external_ips
+    port = world.row().ports[0].port
+    assert (port, True) in frontends(world)
+    found = (port, False) in frontends(world)
     assert any(UPSTREAM in each for each in describe_unready(world.cache, ["Service/shop/web"])) != found
     return found
 
@@ -30,7 +41,7 @@ def is_served(world):
     ("policy", "expected"),
     [(stored(NAMES), False), (b"{domainNames", False), (stored(NAMES, "true"), True), (stored(ALL_PODS), True)],
 )
-def test_existing_external_ip_is_suspended_only_while_names_are_enforced(policy, expected):
+def test_existing_external_ip_is_withheld_from_pods_only_while_names_are_enforced(policy, expected):
     world = World()
     world.apply(DNS)
     world.write({POLICY: policy})
@@ -50,3 +61,10 @@ def test_new_external_ip_needs_a_pool_or_another_port():
     assert not is_served(world)
     world.apply(service(externalIPs=[UPSTREAM]))
     assert is_served(world)
+
+
+def test_other_ports_of_a_dns_service_keep_their_external_ip_for_pods():
+    world = World()
+    world.write({POLICY: stored(NAMES)})
+    world.apply(service(ports=[{"name": "dns", "port": 53}, {"name": "web", "port": 80}], externalIPs=[UPSTREAM]))
+    assert frontends(world) == {(53, True), (80, True), (80, False)}

@@ -101,7 +101,8 @@ def _frontends(service: Service, port: ServicePort, cluster_ip: str, is_hosted: 
         public.append((Kind.NODE_PORT, ANY_NODE[is_ipv6], port.node_port))
     for kind, address, number in public:
         if (":" in address) is is_ipv6:
-            yield Frontend(kind, address, number, is_external=False, is_local=False)
+            if not service.is_outside_only(address, number):
+                yield Frontend(kind, address, number, is_external=False, is_local=False)
             yield Frontend(kind, address, number, is_external=True, is_local=service.balancing.external_local)
     if is_hosted:
         yield from _host_frontends(ANY_NODE[is_ipv6], port)

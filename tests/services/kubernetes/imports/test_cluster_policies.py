@@ -78,13 +78,13 @@ async def test_address_of_one_pod_of_an_identity_is_reported_in_the_status(rig):
         )
 
 
-async def test_domain_names_suspend_the_external_ip_of_a_dns_service(rig):
+async def test_domain_names_keep_the_external_ip_of_a_dns_service_for_outside_clients(rig):
     addresses = ("198.51.100.53",)
     rig.api.apply(service(externalIPs=[*addresses], ports=[{"name": "dns", "protocol": "UDP", "port": 53}]))
     async with rig.watcher():
         await rig.wait_row("web", external_ips=addresses)
         rig.api.apply(cluster_policy("names", egress("Accept", {"domainNames": ["example.com"]})))
-        await rig.wait_row("web", external_ips=())
-        assert addresses[0] in await rig.wait_event("web", "AddressSuspended")
+        await rig.wait_row("web", external_ips=addresses, outside_dns_ips=addresses)
+        assert addresses[0] in await rig.wait_event("web", "OutsideOnly")
         rig.api.delete(KIND, "names")
-        await rig.wait_row("web", external_ips=addresses)
+        await rig.wait_row("web", external_ips=addresses, outside_dns_ips=())

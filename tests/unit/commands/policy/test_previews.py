@@ -108,6 +108,18 @@ def test_policy_explain_denies_a_flow_that_gets_no_backend(cluster, port, why_no
     assert (found["allowed"], found["egress"]["blocked_by"]) == (False, cause)
 
 
+def test_policy_explain_does_not_translate_a_pods_query_to_an_external_ip_for_outside_clients(cluster):
+    prepare(cluster, policy())
+    addresses, row = ("198.51.100.53",), cluster.tables["services"]["shop/db"]
+    cluster.tables["services"]["shop/db"] = replace(
+        row, ports=(ServicePort("dns", 6, 53),), external_ips=addresses, outside_dns_ips=addresses
+    )
+    found = explain(cluster, "198.51.100.53:53")
+    assert (found["allowed"], found["service"], found["egress"]["blocked_by"]) == (False, "", "")
+    assert "only to clients outside" in found["egress"]["notes"][-1]
+    assert cluster.run("policy", "explain", "192.0.2.7", "198.51.100.53:53", "-o", "json").json["service"] == "shop/db"
+
+
 @pytest.mark.parametrize("phase", [Phase.OFF, Phase.SENDING, Phase.STRICT])
 def test_previews_deny_authentication_between_nodes_unless_encryption_is_strict(cluster, phase):
     prepare(cluster, policy(), phase)
