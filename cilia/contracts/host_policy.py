@@ -37,6 +37,10 @@ VERSION_MARK: Final = PolicyKey(True, NETWORK_MARK.identity, 0, 0, 0)
 the replica does not know the version, and the agent must keep the entries that it has. The entry's
 ``source`` is the :func:`version_digest`, because a number is too short to identify the content.
 """
+SOME_PODS: Final = Identity(249)
+"""Peer that no packet has. In a version's shard, it has the denials that apply to some pods, even
+if no such pod exists. A snapshot cannot tell pods apart, and applies them to all.
+"""
 MAX_COLLISIONS: Final = 8
 CONFIRM: Final = "cilia.io/confirm"
 """If this annotation is ``manual``, a user must confirm each change or deletion of the policy."""

@@ -6,6 +6,7 @@ from enum import IntEnum
 from typing import Final
 
 from cilia.abi import codec, enums, structs
+from cilia.contracts.host_policy import SOME_PODS
 from cilia.contracts.protocols import protocol_name
 from cilia.contracts.shared_sets import SHARED_SET
 from cilia.contracts.tables import BY_NAME, DNS_PROTOCOLS, EVERY_POD, FIRST_PEER_SET, NETWORK_MARK, PROXY_PROTOCOL
@@ -105,6 +106,8 @@ def describe_peer(number: int) -> str:
         return "by name"
     if number == NETWORK_MARK.identity:
         return "other networks"
+    if number == SOME_PODS:
+        return "some pods"
     if number == SHARED_SET:
         return "shared set"
     if number == EVERY_POD:

@@ -8,12 +8,14 @@ from collections.abc import Iterable, Iterator, Set
 from dataclasses import dataclass, field, replace
 from typing import Final
 
+from cilia.contracts.host_policy import SOME_PODS, VERSION_MARK
 from cilia.contracts.ids import Identity
 from cilia.contracts.shared_rules import Enforcement
 from cilia.contracts.tables import PolicyEntry
 from cilia.policy.engine.bound_specs import BoundSpec, BoundSpecs
 from cilia.policy.engine.events import HostVersionPut
 from cilia.policy.engine.group_keys import GroupKey, build_key
+from cilia.policy.engine.host_denials import entries_for_some_pods
 from cilia.policy.engine.mapstate import NO_ENTRIES, Entries, Match
 from cilia.policy.engine.options import Mode
 from cilia.policy.engine.peer_classes import NO_PORTS
@@ -24,6 +26,7 @@ from cilia.policy.engine.service_index import ServiceIndex
 from cilia.policy.engine.service_peers import with_peers
 
 _HOST: Final = Selector((Requirement(RESERVED, "host", Operator.EXISTS),))
+Marks = dict[Identity, Entries]
 
 
 @dataclass(eq=False, slots=True)
@@ -33,6 +36,7 @@ class _BoundPolicy:
     policy: Policy
     specs: BoundSpecs
     versions: set[Identity] = field(default_factory=set)
+    pod_denials: Entries = field(default_factory=dict)
 
 
 def _name_of(policy: Policy) -> str:
@@ -48,14 +52,14 @@ class HostSubjects:
         self.versions: dict[Identity, HostVersionPut] = {}
         self._bound: dict[str, _BoundPolicy] = {}
         self._stale: set[Identity] = set()
-        self._old_marks: dict[Identity, Entries] = {}
+        self._old_marks: dict[Identity, Marks] = {}
         self._changed: set[BoundSpecs] = set()
         self._changed_before: set[BoundSpecs] = set()
 
     def put(self, version: HostVersionPut) -> None:
         """Add, replace or remove a version."""
         self._stale.add(version.number)
-        self._old_marks.setdefault(version.number, self.mark_of(version.number))
+        self._old_marks.setdefault(version.number, self.marks_of(version.number))
         old = self.versions.pop(version.number, None)
         for name in {*map(_name_of, old.policies if old else ())}:
             bound = self._bound[name]
@@ -73,13 +77,16 @@ class HostSubjects:
     def refresh(self, stale_policies: Set[str]) -> set[str]:
         """Update the policies whose Services have changed. Return the keys of other policies."""
         for name in filter(self._bound.__contains__, stale_policies):
+            for version in self._bound[name].versions - self._old_marks.keys():
+                self._old_marks[version] = self.marks_of(version)
             self._bind(name, self._bound[name], self._bound[name].policy)
         return {each for each in stale_policies if each not in self._bound}
 
     def _bind(self, name: str, bound: _BoundPolicy, policy: Policy) -> None:
         self._services.set_references(name, policy.services)
-        specs = tuple(replace(each, subject=_HOST) for each in with_peers(policy, self._services).specs)
-        bound.specs.put(Policy(policy.key, specs))
+        filled = with_peers(policy, self._services)
+        bound.specs.put(Policy(policy.key, tuple(replace(each, subject=_HOST) for each in filled.specs)))
+        bound.pod_denials = entries_for_some_pods(filled)
         self._changed.add(bound.specs)
         self._stale |= bound.versions
 
@@ -88,16 +95,20 @@ class HostSubjects:
         stale, self._stale = self._stale, set()
         return {each: self._key_of(self.versions[each]) if each in self.versions else None for each in stale}
 
-    def mark_of(self, number: Identity) -> Entries:
-        """Return a version's entry for VERSION_MARK; none if the version is unknown."""
-        if number not in self.versions:
-            return NO_ENTRIES
-        return {Match(True, 0, 0, 0): PolicyEntry(deny=True, precedence=0, source=self.versions[number].digest)}
+    def marks_of(self, number: Identity) -> Marks:
+        """Return a version's entries for VERSION_MARK and SOME_PODS; none if it is unknown."""
+        if (version := self.versions.get(number)) is None:
+            return dict.fromkeys((VERSION_MARK.identity, SOME_PODS), NO_ENTRIES)
+        denials = () if version.audit else (self._bound[_name_of(each)].pod_denials for each in version.policies)
+        return {
+            VERSION_MARK.identity: {Match(True, 0, 0, 0): PolicyEntry(deny=True, precedence=0, source=version.digest)},
+            SOME_PODS: {match: entry for each in denials for match, entry in each.items()},
+        }
 
-    def take_old_marks(self) -> dict[Identity, Entries]:
-        """Return the previous value of each mark that has changed since the last call."""
+    def take_old_marks(self) -> dict[Identity, Marks]:
+        """Return the previous marks of each version whose marks changed since the last call."""
         old, self._old_marks = self._old_marks, {}
-        return {number: mark for number, mark in old.items() if mark != self.mark_of(number)}
+        return {number: marks for number, marks in old.items() if marks != self.marks_of(number)}
 
     def _key_of(self, version: HostVersionPut) -> GroupKey:
         enforcement = Enforcement(Mode.DEFAULT.value, version.audit, False, False, Clusters.LOCAL.value)

@@ -8,7 +8,7 @@ from collections import defaultdict
 from collections.abc import Collection, Hashable, Iterable, Mapping, Set
 from typing import Final
 
-from cilia.contracts.host_policy import VERSION_MARK, is_host_version
+from cilia.contracts.host_policy import is_host_version
 from cilia.contracts.identities import Reserved, is_reserved
 from cilia.contracts.ids import Identity
 from cilia.contracts.shared_rules import SHARED_RULES, Enforcement
@@ -83,8 +83,8 @@ class Shards:
         old_marks = self._hosts.take_old_marks()
         for version, old in old_marks.items() if compare else ():
             changes = differences[version].changes if version in differences else ()
-            mark = PeersChanged((VERSION_MARK.identity,), old, self._hosts.mark_of(version))
-            differences[version] = Difference((*changes, mark))
+            marks = (PeersChanged((peer,), old[peer], now) for peer, now in self._hosts.marks_of(version).items())
+            differences[version] = Difference((*changes, *marks))
         self._affected = ()
         if SHARED_RULES in differences:
             self._affected = self._find_affected(old_specs, moves) if is_same_mode else None
@@ -190,8 +190,8 @@ class Shards:
         group, reference = self.groups.of_subject[shard], reference_of(self.layered.get(shard))
         rows = group.rows(group.criteria.find_members(self._index))
         rows.update((key_of(SHARED_RULES, match), entry) for match, entry in reference.items())
-        if is_host_version(shard):
-            (rows[VERSION_MARK],) = self._hosts.mark_of(shard).values()
+        for peer, entries in self._hosts.marks_of(shard).items() if is_host_version(shard) else ():
+            rows.update((key_of(peer, match), entry) for match, entry in entries.items())
         return rows
 
     def merged(self, subject: Identity) -> Group | None:

@@ -11,6 +11,6 @@ def host_policy(name: str, selector: dict[str, str] | None = None, *, audit: boo
     return json.dumps(head | {"spec": {"nodeSelector": {"matchLabels": selector or {}}, **spec}})
 
 
-def on_port(port: int, **peers: Any) -> dict[str, Any]:
+def on_port(port: int | str, **peers: Any) -> dict[str, Any]:
     """Return a rule for one TCP port."""
     return {**peers, "toPorts": [{"ports": [{"port": str(port), "protocol": "TCP"}]}]}

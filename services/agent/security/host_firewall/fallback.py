@@ -86,7 +86,7 @@ class Fallback:
         if not (entries := self._versions.resolved_entries(version)):
             return
         self._inputs, self._refresh_at = self._versions.inputs(version), time.monotonic() + REFRESH_SECONDS
-        snapshot = await asyncio.to_thread(take_snapshot, version, entries, self._versions.ipcache(), self._snapshot)
+        snapshot = await asyncio.to_thread(take_snapshot, version, entries, self._versions.ipcache())
         self._snapshot, self.error = snapshot, ""
         if len(snapshot.peers) > MAX_PEERS:
             self._snapshot = None

@@ -12,12 +12,12 @@ from typing import Final
 from msgspec import Struct
 from msgspec.structs import astuple, replace
 
-from cilia.abi.enums import HostConstant, PolicyPrecedence
+from cilia.abi.enums import HostConstant
+from cilia.contracts.host_policy import SOME_PODS
 from cilia.contracts.identities import (
     NODE_SCOPE,
     PREFIX_SCOPE,
     Reserved,
-    is_any_pod,
     is_own_node,
     is_pod,
     is_remote_node,
@@ -45,19 +45,10 @@ class Snapshot(Struct, frozen=True):
     peers: dict[str, int]
 
 
-def take_snapshot(
-    version: Identity, entries: Entries, ipcache: Mapping[Prefix, Location], previous: Snapshot | None = None
-) -> Snapshot:
-    """Return a version's snapshot. Pods get the rules for all pods, and the denials of any pod.
-
-    Args:
-        previous: Its denials for pods stay, so that they do not come and go with the denied pods.
-    """
+def take_snapshot(version: Identity, entries: Entries, ipcache: Mapping[Prefix, Location]) -> Snapshot:
+    """Return a version's snapshot. Pods get the rules for all pods, and the denials of any pod."""
     by_peer = _group_by_peer(entries)
-    of_pods = {rules for peer, rules in by_peer.items() if is_any_pod(Identity(peer))}
-    denials = dict(_sort(each for rules in of_pods for each in rules if _is_denial(each[1])))
-    if previous and previous.version == version:
-        denials.update(_group_by_peer(dict(previous.entries)).get(_REMOTE_POD, ()))
+    denials = dict(by_peer.pop(SOME_PODS, ()))
     allowed = (each for each in by_peer[_POD] if not any(_covers(denied, each[0]) for denied in denials))
     kept = {peer: rules for peer, rules in by_peer.items() if is_reserved(Identity(peer))}
     kept |= {_POD: frozenset([*allowed, *denials.items()]), _REMOTE_POD: frozenset(denials.items())}
@@ -98,10 +89,6 @@ def _distinct_prefixes(
         if not enclosing or enclosing[-1][1] != treatment:
             enclosing.append((prefix, treatment))
             yield prefix, treatment
-
-
-def _is_denial(entry: PolicyEntry) -> bool:
-    return entry.deny and not entry.audit and entry.precedence in (PolicyPrecedence.DENY, PolicyPrecedence.AUTH_FAILS)
 
 
 def _covers(outer: PolicyKey, inner: PolicyKey) -> bool:

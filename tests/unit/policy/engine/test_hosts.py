@@ -90,6 +90,7 @@ EVENTS = (
     HostVersionPut(HOST, version(ingress=[{}], egress=[{}]).policies, digest=b"other"),
     version(ingress=[{"fromEndpoints": [{}]}], ingressDeny=[{"fromEndpoints": [{"matchLabels": {"a": "b"}}]}]),
     BY_SERVICE := version(egress=[{"toServices": [{"k8sService": {"serviceName": "db", "namespace": "shop"}}]}]),
+    version(egressDeny=[{"toServices": [{"k8sService": {"serviceName": "db", "namespace": "shop"}}]}]),
     HostVersionPut(HOST + 1, BY_SERVICE.policies, audit=True),
     HostVersionPut(HOST + 1),
     SERVICE := ServiceChanged("Service/shop/db", ServicePart("shop/db", selector={"a": "b"})),

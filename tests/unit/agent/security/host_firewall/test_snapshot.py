@@ -1,11 +1,18 @@
 """Tests that a snapshot does not depend on identities, and is stored and loaded intact."""
 
+import pytest
 from msgspec.structs import replace
 
-from cilia.abi.enums import IpcacheFlag, PolicyPrecedence
+from cilia.abi.enums import HostConstant, IpcacheFlag, PolicyPrecedence
 from cilia.contracts.host_policy import HOST_VERSIONS
 from cilia.contracts.identities import PREFIX_SCOPE, Reserved
-from cilia.contracts.tables import EVERY_POD, FIRST_PEER_SET, PolicyEntry, PolicyKey
+from cilia.contracts.labels import parse_labels
+from cilia.contracts.tables import FIRST_PEER_SET, PolicyEntry, PolicyKey
+from cilia.policy.engine.engine import Engine
+from cilia.policy.engine.events import HostVersionPut, IdentityPut
+from cilia.policy.engine.hosts import host_policies_of
+from cilia.policy.engine.verdict import StateLookup
+from cilia.policy.language.parse import parse_policies
 from services.agent.base.address import prefix
 from services.agent.config import Config
 from services.agent.network.ipcache.desired import WORLD_LOCATIONS
@@ -16,14 +23,16 @@ from services.agent.security.host_firewall.saved import Saved, read_saved, saved
 from services.agent.security.host_firewall.snapshot import SNAPSHOT_SUBJECT, take_snapshot
 from tests.unit.agent.loops import running, until
 from tests.unit.agent.security.policy.test_reconciler import Agent, port
+from tests.unit.policy.host_rules import host_policy, on_port
 
-ALLOW, DENY = PolicyEntry(False, PolicyPrecedence.ALLOW.value), PolicyEntry(True, PolicyPrecedence.DENY.value)
+ALLOW = PolicyEntry(False, PolicyPrecedence.ALLOW.value)
+BAD_POD = IdentityPut(300, parse_labels(["k8s:app=bad", "k8s:io.kubernetes.pod.namespace=shop"]))
 VERSION, ONE, TWO = HOST_VERSIONS[0], PREFIX_SCOPE + 7, PREFIX_SCOPE + 8
 
 
-def take(entries, places=(), previous=None):
+def take(entries, places=()):
     ipcache = {**WORLD_LOCATIONS, **{prefix(cidr): Location(identity) for cidr, identity in places}}
-    return take_snapshot(VERSION, entries, ipcache, previous)
+    return take_snapshot(VERSION, entries, ipcache)
 
 
 def test_snapshot_ignores_numbering_pods_own_addresses_and_cidrs_of_other_policies():
@@ -34,13 +43,48 @@ def test_snapshot_ignores_numbering_pods_own_addresses_and_cidrs_of_other_polici
     assert dict(before.entries) == {port(22, before.peers["192.0.2.0/24"]): ALLOW}
 
 
-def test_denial_of_one_pod_applies_to_all_pods_and_outlasts_that_pod():
-    everyone = {port(22, EVERY_POD): ALLOW, port(8080, EVERY_POD): ALLOW}
-    low_ports = PolicyKey(False, 300, 6, 0, 6)
-    snapshot = take(everyone | {low_ports: DENY})
-    of_pods = {key: entry for key, entry in snapshot.entries if key.identity == Reserved.POD}
-    assert of_pods == {port(8080, Reserved.POD): ALLOW, replace(low_ports, identity=Reserved.POD): DENY}
-    assert take(everyone, previous=snapshot) == snapshot
+def snapshot_for(*pods, audit=False, **spec):
+    """Return the snapshot of a host policy in a cluster with some pods."""
+    engine, (parsed,) = Engine(), parse_policies(host_policy("a", **spec))
+    engine.apply([*pods, HostVersionPut(VERSION, host_policies_of([parsed.policy], {}), audit)])
+    return take(engine.rows(VERSION))
+
+
+def open_ports(snapshot, peer, egress=False):
+    lookup = StateLookup(dict(snapshot.entries))
+    return [each for each in (22, 80) if lookup.decide(peer, egress=egress, protocol=6, port=each).allowed]
+
+
+@pytest.mark.parametrize("allowed", [{"fromEntities": ["all"]}, {"fromEntities": ["cluster"]}])
+@pytest.mark.parametrize(
+    "denied", [{"fromEndpoints": [{"matchLabels": {"app": "bad"}}]}, {"fromEntities": ["ingress"]}]
+)
+def test_denial_by_label_applies_to_all_pods_even_if_it_has_never_matched_one(allowed, denied):
+    rules = {"ingress": [allowed], "ingressDeny": [on_port(22, **denied)]}
+    snapshot = snapshot_for(**rules)
+    assert open_ports(snapshot, Reserved.POD) == [80]
+    assert 22 not in open_ports(snapshot, HostConstant.SNAPSHOT_REMOTE_POD)
+    assert open_ports(snapshot, Reserved.REMOTE_NODE) == [22, 80]
+    assert snapshot_for(BAD_POD, **rules) == snapshot
+
+
+def test_denial_of_a_named_port_closes_its_protocol_towards_pods():
+    snapshot = snapshot_for(egress=[{"toEntities": ["all"]}], egressDeny=[on_port("admin", toEndpoints=[{}])])
+    assert open_ports(snapshot, Reserved.POD, egress=True) == []
+
+
+@pytest.mark.parametrize(
+    ("denied", "audit"),
+    [
+        ({"fromEntities": ["world", "remote-node"]}, False),
+        ({"fromCIDR": ["192.0.2.0/24"]}, False),
+        ({"fromNodes": [{"matchLabels": {"role": "edge"}}]}, False),
+        ({"fromEndpoints": [{"matchLabels": {"app": "bad"}}]}, True),
+    ],
+)
+def test_audited_denial_and_denial_of_other_peers_leave_pods_alone(denied, audit):
+    snapshot = snapshot_for(audit=audit, ingress=[{"fromEndpoints": [{}]}], ingressDeny=[denied])
+    assert open_ports(snapshot, Reserved.POD) == [22, 80]
 
 
 def test_address_that_is_blocked_for_pods_keeps_the_rules_of_its_cidr():
