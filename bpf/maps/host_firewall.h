@@ -59,7 +59,7 @@ struct host_guard_key {
 
 struct {
 	__uint(type, BPF_MAP_TYPE_LPM_TRIE);
-	__uint(max_entries, 65536);
+	__uint(max_entries, 512000 + 65536); /* a snapshot may have every prefix of the ipcache */
 	__uint(map_flags, BPF_F_NO_PREALLOC);
 	__type(key, struct host_guard_key);
 	__type(value, __u32); /* the source port that the flow must have; 0: any */

@@ -1,6 +1,7 @@
 """Tests that a snapshot's verdicts do not depend on the identities in the ipcache."""
 
 from contextlib import closing
+from ipaddress import ip_address
 
 import pytest
 from dns.message import make_query
@@ -24,10 +25,10 @@ CIDR, REST, NODE = PREFIX_SCOPE + 1, PREFIX_SCOPE + 2, NODE_SCOPE + 3
 STRANGER, SAVED_NODE, NEW_NODE = Pod("198.18.0.1", 0), Pod("198.18.0.2", 0), Pod(rig.OTHER_NODE, 0)
 
 
-def use_snapshot(machine):
+def use_snapshot(machine, more=()):
     machine.node.slots.store_u32(CONFIRMED.slot, SNAPSHOT_SUBJECT, PolicySlotOffset.IDENTITY)
     with closing(FirewallMaps(machine.node.objects)) as maps:
-        maps.set_snapshot_peers({"::/0": REST, f"{W.address}/32": CIDR, f"{SAVED_NODE.address}/32": NODE})
+        maps.set_snapshot_peers({"::/0": REST, f"{W.address}/32": CIDR, f"{SAVED_NODE.address}/32": NODE, **dict(more)})
         maps.write_guards(())
         maps.write_state(HostState(0, SNAPSHOT_SUBJECT, 0, CONFIRMED.slot, 0))
 
@@ -46,6 +47,12 @@ def test_snapshot_matches_peers_by_its_own_numbers(machine, peer, expected):
         ipcache.update(IpcacheKey(*rig.prefix_key(f"{STRANGER.address}/32")), IpcacheEntry(CIDR, 0, 0, 0))
     machine.allow(EGRESS, 6, 80, peer)
     assert reached(machine) == expected
+
+
+def test_snapshot_with_100000_prefixes_is_enforced(machine):
+    use_snapshot(machine, {f"{ip_address(STRANGER.address) + 2 * each}/32": CIDR for each in range(100_000)})
+    machine.allow(EGRESS, 6, 80, CIDR)
+    assert reached(machine) == [W, STRANGER]
 
 
 def test_guard_for_nodes_covers_a_node_that_only_the_snapshot_knows(machine):

@@ -59,6 +59,7 @@ def may_have_ipv6(pool6: str, pins: Path) -> bool:
 def max_entries(sizes: MapSizes, total_bytes: int, *, has_ipv6: bool = True) -> dict[str, int]:
     """Return the map sizes that override the defaults compiled into the BPF object."""
     shared = entries_from_memory(total_bytes, sizes, (*CONNTRACK_MAPS, maps.NAT))
+    more_prefixes = max(sizes.ipcache - maps.IPCACHE.max_entries, 0)  # the host's snapshot may have them all
     wanted = {
         maps.CT4.name: sizes.conntrack or shared,
         maps.CT6.name: sizes.conntrack or (shared if has_ipv6 else min(shared, UNUSED_IPV6_ENTRIES)),
@@ -69,6 +70,7 @@ def max_entries(sizes: MapSizes, total_bytes: int, *, has_ipv6: bool = True) -> 
         maps.NON_MASQUERADE.name: sizes.non_masquerade,
         maps.ENDPOINTS.name: sizes.endpoints and sizes.endpoints + HEALTH_ENTRIES,
         maps.IPCACHE.name: sizes.ipcache,
+        maps.HOST_GUARDS.name: more_prefixes and maps.HOST_GUARDS.max_entries + more_prefixes,
         maps.POLICY.name: sizes.policy,
         maps.EGRESS_RULES.name: sizes.egress_rules,
     }

@@ -5,7 +5,6 @@ import time
 from contextlib import suppress
 from typing import Final
 
-from cilia.abi.maps import HOST_GUARDS
 from cilia.contracts.host_policy import NO_VERSION
 from cilia.contracts.ids import Identity
 from cilia.datapath.rcu import synchronize_rcu
@@ -16,8 +15,6 @@ from services.agent.security.host_firewall.versions import Versions
 
 REFRESH_SECONDS: Final = 30.0
 POLL_SECONDS: Final = 0.05
-MAX_PEERS: Final = HOST_GUARDS.max_entries * 3 // 4
-"""The rest of the map is for the guards."""
 
 
 class Fallback:
@@ -88,9 +85,3 @@ class Fallback:
         self._inputs, self._refresh_at = self._versions.inputs(version), time.monotonic() + REFRESH_SECONDS
         snapshot = await asyncio.to_thread(take_snapshot, version, entries, self._versions.ipcache())
         self._snapshot, self.error = snapshot, ""
-        if len(snapshot.peers) > MAX_PEERS:
-            self._snapshot = None
-            self.error = (
-                f"the host policy has {len(snapshot.peers)} CIDRs and node addresses, but a snapshot holds at most"
-                f" {MAX_PEERS}; after a boot, the node is open until it reaches the control plane"
-            )

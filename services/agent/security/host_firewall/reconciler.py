@@ -142,9 +142,11 @@ class FirewallReconciler:
         if assignment and (trial := self.probation.trial) and trial.is_for(assignment):
             cut = await self._find_cut_session(trial.version)
             objection = find_objection(assignment, cut) or await self._probe(trial)
-            await self._commit(self.probation.judge(read_assignment(), time.monotonic(), objection))
-            if self.probation.confirmed == trial.version:
-                await self.fallback.take(trial.version)
+            judged = self.probation.judge(read_assignment(), time.monotonic(), objection)
+            if judged.confirmed == trial.version:
+                self._write(judged)  # the deadline must not pass meanwhile
+                await self.fallback.take(trial.version)  # a boot needs it as soon as the version is saved
+            await self._commit(judged)
         self._hold(assignment)
         if self.probation.confirmed or (assignment and not assignment.wanted):
             self.loss = ""

@@ -61,3 +61,9 @@ def test_ipv6_conntrack_is_small_without_an_ipv6_pool_unless_its_size_is_set():
     dual = max_entries(MapSizes(), 240 * GIB)
     assert max_entries(MapSizes(), 240 * GIB, has_ipv6=False) == dual | {"cilia_ct6": 8192}
     assert max_entries(MapSizes(conntrack=50000), 240 * GIB, has_ipv6=False)["cilia_ct6"] == 50000
+
+
+@pytest.mark.parametrize("ipcache", [0, 1000, 2_000_000])
+def test_host_guards_have_room_for_a_snapshot_of_the_whole_ipcache(ipcache: int) -> None:
+    size = max_entries(MapSizes(ipcache=ipcache), GIB).get(maps.HOST_GUARDS.name, maps.HOST_GUARDS.max_entries)
+    assert size >= max(ipcache, maps.IPCACHE.max_entries) + 16_384
