@@ -77,6 +77,8 @@ class Probation(Struct, frozen=True):
     trial: Trial | None = None
     failed: Trial | None = None
     """The latest trial, if it was rolled back."""
+    is_lost: bool = False
+    """The confirmed version and its snapshot are gone, so the node is open outside of trials."""
 
     def follow(self, assignment: HostAssignment | None, now: float) -> Self:
         """Apply the passing of time, and an assignment that needs no probation."""
@@ -103,7 +105,7 @@ class Probation(Struct, frozen=True):
             servers = tuple(sorted({*servers, *self.trial.servers}))
         seconds, objection = assignment.probation_seconds, find_objection(assignment, cut_session) or UNCHECKED
         trial = Trial(assignment.wanted, assignment.attempt, seconds, now + seconds, objection, servers, retries)
-        return type(self)(self.confirmed, trial)
+        return replace(self, trial=trial, failed=None)
 
     def judge(self, assignment: HostAssignment | None, now: float, objection: Objection | None) -> Self:
         """Apply the result of the checks. After the deadline, they have tested the old version."""
@@ -123,10 +125,11 @@ class Probation(Struct, frozen=True):
                 boot, when the saved times mean nothing.
         """
         confirmed, on_trial = in_kernel or (self.confirmed, NO_VERSION)
+        is_lost = self.is_lost and not confirmed
         if self.trial and self.trial.version == on_trial:
-            return type(self)(confirmed, self.trial)
+            return type(self)(confirmed, self.trial, None, is_lost)
         failed = self.trial or self.failed
-        return type(self)(confirmed, None, failed and replace(failed, deadline=min(failed.deadline, now)))
+        return type(self)(confirmed, None, failed and replace(failed, deadline=min(failed.deadline, now)), is_lost)
 
     def describe(self, assignment: HostAssignment | None) -> tuple[HostState, str]:
         """Return the node's progress with an assignment, and the reason."""

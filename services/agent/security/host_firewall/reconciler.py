@@ -31,6 +31,7 @@ from services.agent.security.host_firewall.versions import Versions
 log = logging.getLogger(__name__)
 
 ON_SNAPSHOT: Final = "the node enforces its snapshot of the confirmed policy, without rules that allow pods by label"
+LOST: Final = "the confirmed host policy is lost and has no usable snapshot, so the node is open outside probations"
 _UNPROBED: Final = (ETCD, ISSUER)
 """These servers run beside NATS, so its probe stands for them."""
 
@@ -43,7 +44,6 @@ class FirewallReconciler:
 
     Attributes:
         obstacle: Why a version that is due is not enforced yet.
-        loss: Says that the node has lost its confirmed version, until it confirms another.
     """
 
     def __init__(
@@ -63,7 +63,7 @@ class FirewallReconciler:
         )
         self._guards = around.current, guarded_flows(config, around.current)
         self.off_file = Path(config.state_directory) / OFF_FILE
-        self.obstacle = self.disk_error = self.loss = ""
+        self.obstacle = self.disk_error = ""
         self.fallback = Fallback(versions, self._maps, saved.snapshot)
         self._state = found = self._maps.read_state()
         if found and found.confirmed_subject == SNAPSHOT_SUBJECT:
@@ -100,6 +100,11 @@ class FirewallReconciler:
     def is_handover_due(self) -> bool:
         """Whether the snapshot stands in for a version that has arrived."""
         return self._versions.is_delivered(self.fallback.version)
+
+    @property
+    def loss(self) -> str:
+        """Says that the node has lost its confirmed version, until it confirms another."""
+        return LOST if self.probation.is_lost else ""
 
     def describe(self, assignment: HostAssignment | None) -> tuple[HostState, str]:
         """Return the node's progress with an assignment, and the reason."""
@@ -148,8 +153,6 @@ class FirewallReconciler:
                 await self.fallback.take(trial.version)  # a boot needs it as soon as the version is saved
             await self._commit(judged)
         self._hold(assignment)
-        if self.probation.confirmed or (assignment and not assignment.wanted):
-            self.loss = ""
         await self._update_fallback()
         if not (self._state or self.obstacle):
             await self._kernel.set_host_hooks(is_wanted=False)
@@ -188,11 +191,9 @@ class FirewallReconciler:
         return ""
 
     def _give_up_confirmed(self) -> None:
-        self.loss = (
-            "the confirmed host policy is lost and has no usable snapshot, so the node is open outside probations"
-        )
-        log.error("%s", self.loss, extra={"version": self.probation.confirmed})
-        self.probation = replace(self.probation, confirmed=NO_VERSION)
+        """Open the node. The entries could lock users out, and so could a denial of everything."""
+        log.error("%s", LOST, extra={"version": self.probation.confirmed})
+        self.probation = replace(self.probation, confirmed=NO_VERSION, is_lost=True)
 
     async def _prepare(self, version: Identity) -> str:
         """Attach the programs once a version and the guards are ready. Return what is missing."""

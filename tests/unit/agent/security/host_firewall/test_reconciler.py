@@ -5,7 +5,7 @@ from unittest.mock import AsyncMock, MagicMock, Mock
 
 import pytest
 
-from cilia.contracts.host_policy import HOST_VERSIONS, HostAssignment, HostState
+from cilia.contracts.host_policy import HOST_VERSIONS, NO_VERSION, HostAssignment, HostState
 from cilia.contracts.identities import PREFIX_SCOPE
 from cilia.contracts.tables import PolicyEntry
 from services.agent.base.address import prefix
@@ -104,3 +104,29 @@ async def test_rollback_to_a_lost_version_enforces_its_snapshot(node):
     node.gone.add(OLD)
     assert (await node.roll_back())[0] is HostState.ROLLED_BACK
     assert (node.state.confirmed_subject, node.firewall.loss) == (SNAPSHOT_SUBJECT, "")
+
+
+@pytest.mark.parametrize("replacement", [NEW, NO_VERSION])
+async def test_rollback_without_version_and_snapshot_opens_the_node_and_says_so_until_a_replacement(node, replacement):
+    await confirm(node, OLD)
+    node.lose_version_and_snapshot()
+    await node.step(None)
+    assert node.state.confirmed_subject == OLD  # it keeps its entries until a probation begins
+    await node.roll_back()
+    for event in (node.start, node.boot, node.start):
+        event()
+        state, reason = await node.step(UNCONFIRMED)
+        assert (node.state, state) == (None, HostState.ROLLED_BACK)
+        assert "the node is open" in reason
+    assert not (await node.step(HostAssignment(replacement, 2, 100)))[1]
+    node.start()
+    assert not node.firewall.loss
+
+
+async def test_node_that_boots_without_version_and_snapshot_says_that_it_is_open(node):
+    node.lose_version_and_snapshot()
+    for _ in range(2):
+        await node.step(None)
+        assert node.state is None
+        assert "the node is open" in node.firewall.loss
+        node.start()
