@@ -322,6 +322,8 @@ class HostFirewall(Message, frozen=True):
     """Protocol and port of each listening socket. Needs ``with_connections``."""
     connections: tuple[HostConnection, ...] = ()
     omitted_connections: int = 0
+    is_snapshot: bool = False
+    """The node enforces its snapshot of ``enforced``, which does not tell pods apart."""
 
 
 POLICY_HOST_REPORT = Call("policy", "host-report", HostReport, Empty, AGENTS)

@@ -8,13 +8,14 @@ from cilia.contracts.explanations import RulePath, VerdictReason
 from cilia.contracts.labels import NODE, Label
 from cilia.contracts.node_labels import HOSTNAME_LABEL
 from cilia.policy.engine.engine import Engine
+from cilia.policy.engine.host_denials import denials_of_pods
 from cilia.policy.engine.hosts import host_policies_of, selects_node
 from cilia.policy.engine.node_criteria import API_SERVER, HOST_LABEL
 from cilia.policy.engine.options import Mode
 from cilia.policy.engine.peer_classes import HOST
 from cilia.policy.engine.reserved import labels_of_prefix, world_identity
 from cilia.policy.engine.rules import EVERYTHING, Policy, Prefix, Spec
-from cilia.policy.engine.selectors import Peer, make_peer
+from cilia.policy.engine.selectors import ANY_POD, Peer, make_peer
 from cilia.policy.engine.service_peers import with_peers
 from cilia.policy.explain.evaluation import Evaluator
 from cilia.policy.explain.flow_ends import FlowEnd
@@ -67,7 +68,7 @@ class HostEvaluator(Evaluator):
     def __init__(self, engine: Engine, rules: HostRules) -> None:
         super().__init__(engine, policies={each.key: with_peers(each, engine.services) for each in rules.policies})
         self._mode = Mode.DEFAULT  # the mode "always" isolates only pods
-        self._audits = dict.fromkeys((False, True), rules.audit)
+        self._is_audited, self._audits = rules.audit, dict.fromkeys((False, True), rules.audit)
         self._all = subject_rules([*self.specs], False)
         self._enforced = subject_rules([] if rules.audit else [(key, spec.enforced) for key, spec in self.specs], False)
         self._prefixes = {prefix for policy in self._policies.values() for prefix in policy.prefixes}
@@ -93,6 +94,17 @@ class HostEvaluator(Evaluator):
             return full
         enforced = self._evaluate_rules(self._enforced, subject, peer, packet, egress=egress, tiers=NO_TIERS)
         return replace(full, allowed=True, audited=True) if enforced.allowed else enforced
+
+    def evaluate_snapshot(self, subject: FlowEnd, pod: FlowEnd, packet: Packet, *, egress: bool) -> SideVerdict:
+        """Return the verdict of the version's snapshot, which does not tell pods apart."""
+        policies = (
+            replace(policy, specs=(*policy.specs, Spec(EVERYTHING, tuple(denials_of_pods(policy)), False, False)))
+            for policy in self._policies.values()
+        )
+        rules = HostRules(tuple(self._policies.values() if self._is_audited else policies), self._is_audited)
+        unlabelled = Peer(pod.peer.identity, {})  # only rules for any peer apply to a remote cluster's pod
+        peer = unlabelled if pod.peer.cluster else self.engine.peer(ANY_POD) or unlabelled
+        return HostEvaluator(self.engine, rules).evaluate_side(subject, replace(pod, peer=peer), packet, egress=egress)
 
     def relabel(self, end: FlowEnd) -> FlowEnd:
         """Label an external address by this version's prefixes, which may no longer be stored."""

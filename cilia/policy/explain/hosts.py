@@ -13,7 +13,7 @@ from msgspec import structs
 from cilia.contracts.direction import Direction
 from cilia.contracts.explanations import Explained, ExplainFlow, PeerSelector, Side, VerdictReason
 from cilia.contracts.host_policy import GuardedFlow, Host, HostFirewall, HostState, PeerClass, find_guard
-from cilia.contracts.identities import is_remote_node
+from cilia.contracts.identities import is_any_pod, is_remote_node
 from cilia.contracts.ids import Identity
 from cilia.contracts.node_labels import HOSTNAME_LABEL
 from cilia.dns.resolv_conf import DNS_PORT
@@ -27,12 +27,14 @@ from cilia.policy.explain.flow_ends import Directory, FlowEnd
 from cilia.policy.explain.host_evaluation import HostEvaluator, HostRules, host_subject
 from cilia.policy.explain.name_advice import advise_on_names
 from cilia.policy.explain.packet import Packet
+from cilia.policy.explain.side_verdict import SideVerdict
 
 MAX_ADDRESSES: Final = 16
 """Number of a workload's addresses that are compared with guarded flows."""
 OWN_PODS: Final = GuardedFlow("the node's own pods", True, 0, None, PeerClass.LOCAL_PODS)
 """The only guarded flow that is known without the node's agent."""
 GUARDED_DNS: Final = "if DNS rules select this resolver, only their names and those of the node's servers pass"
+ON_SNAPSHOT: Final = "the snapshot does not tell pods apart: it allows no pod by label, and a denial applies to all"
 
 
 class UnknownVersion(PolicyError):
@@ -52,6 +54,7 @@ class NodeFirewall:
         guards: None if the node's agent has not reported them.
         state: A sentence about why ``rules`` may be replaced, or are not the stored ones.
         other: The rules that may replace them, with their name in a sentence.
+        is_snapshot: The node enforces its snapshot of ``rules``.
     """
 
     node: str
@@ -60,6 +63,7 @@ class NodeFirewall:
     guards: tuple[GuardedFlow, ...] | None = None
     state: str = ""
     other: tuple[str, HostRules] | None = None
+    is_snapshot: bool = False
 
 
 class Firewalls(NamedTuple):
@@ -102,9 +106,13 @@ def live_firewall(engine: Engine, host: Host, agent: HostFirewall | None) -> Nod
     elif enforced != host.wanted:
         event = "has rolled back" if report.state is HostState.ROLLED_BACK else "does not enforce"
         state = f"{host.node} {event} the stored host policies{reason}, so its previous rules decide"
+    elif report.state is HostState.PENDING and reason:
+        state = f"{host.node} is pending{reason}"
     replacing = _read_version(engine, other) if state else None
-    guards = agent.guards if agent else None
-    return NodeFirewall(host.node, host.labels or {}, rules, guards, state, (name, replacing) if replacing else None)
+    guards, is_snapshot = (agent.guards, agent.is_snapshot) if agent else (None, False)
+    return NodeFirewall(
+        host.node, host.labels or {}, rules, guards, state, (name, replacing) if replacing else None, is_snapshot
+    )
 
 
 def _with_stored_paths(engine: Engine, policy: Policy, host: Host) -> Policy:
@@ -189,6 +197,9 @@ def explain_host(
     peer = evaluator.relabel(peer)
     side = explain_side(evaluator, subject, peer, packet, egress=egress)
     side = advise_on_names(evaluator, side, subject, peer, packet) if egress else side
+    has_labels = is_any_pod(peer.peer.identity) or not peer.peer.identity  # a hypothetical pod has no identity
+    if firewall.is_snapshot and side.allowed and PeerClass.PODS in classes and has_labels:
+        side = _under_snapshot(side, evaluator.evaluate_snapshot(subject, peer, packet, egress=egress))
     notes = [*side.notes, firewall.state]
     if firewall.other:
         name, rules = firewall.other
@@ -200,6 +211,14 @@ def explain_host(
     elif not side.allowed and (guard := next(filter(None, guards), None)):
         notes.append(f"the guarded flow '{guard.name}' covers some pods with these labels; specify an address")
     return structs.replace(side, node=node, notes=tuple(filter(None, notes)))
+
+
+def _under_snapshot(side: Side, verdict: SideVerdict) -> Side:
+    """Correct a side that the version allows. A snapshot never allows more than its version."""
+    if (verdict.allowed, verdict.audited) == (side.allowed, side.audited):
+        return side
+    reasons = verdict.because, verdict.rules, verdict.isolated_by
+    return Side(side.direction, side.subject, verdict.allowed, *reasons, audited=verdict.audited, notes=(ON_SNAPSHOT,))
 
 
 def _is_node(end: FlowEnd) -> bool:

@@ -85,10 +85,17 @@ class FirewallReconciler:
 
     def enforced(self) -> Identity:
         """Return the version that decides the node's traffic now."""
+        return self._version_of(self._enforced_subject())
+
+    @property
+    def is_on_snapshot(self) -> bool:
+        """Whether the snapshot decides the node's traffic now."""
+        return self._enforced_subject() == SNAPSHOT_SUBJECT
+
+    def _enforced_subject(self) -> int:
         if (state := self._state) is None:
             return NO_VERSION
-        is_on_trial = time.monotonic_ns() < state.deadline_ns
-        return self._version_of(state.trial_subject if is_on_trial else state.confirmed_subject)
+        return state.trial_subject if time.monotonic_ns() < state.deadline_ns else state.confirmed_subject
 
     def _version_of(self, subject: int) -> Identity:
         return self.fallback.version if subject == SNAPSHOT_SUBJECT else Identity(subject)

@@ -217,6 +217,7 @@ class HostFirewallSubsystem(Subsystem):
             covers_frontends=self._config.host_firewall_frontends,
             addresses=tuple(map(ip_text, sorted(own)[:MAX_LISTED])),
             guards=self.reconciler.guards,
+            is_snapshot=self.reconciler.is_on_snapshot,
         )
         if not request.with_connections:
             return response

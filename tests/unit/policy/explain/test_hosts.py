@@ -4,18 +4,21 @@ from itertools import product
 
 import pytest
 
-from cilia.contracts.explanations import Explained, ExplainFlow, PeerSelector
-from cilia.contracts.host_policy import HOST_VERSIONS
-from cilia.contracts.ids import Identity
+from cilia.contracts.explanations import Explained, ExplainFlow, PeerSelector, Side
+from cilia.contracts.host_policy import HOST_VERSIONS, Host, HostFirewall, HostReport, HostState
+from cilia.contracts.identities import Reserved
+from cilia.contracts.ids import Identity, NodeName
 from cilia.policy.engine.events import HostVersionPut
 from cilia.policy.engine.verdict import StateLookup
-from cilia.policy.explain.hosts import explain_with_hosts
+from cilia.policy.explain.hosts import Firewalls, explain_with_hosts, live_firewall
 from cilia.policy.simulate.cases import run_cases
 from cilia.policy.simulate.cluster import DescribedCluster, build_cluster
 from cilia.policy.simulate.description import read_description
 from cilia.policy.simulate.verdicts import evaluate_all
+from services.agent.security.host_firewall.snapshot import take_snapshot
 from tests.unit.policy.host_rules import host_policy, on_port
 
+VERSION = Identity(HOST_VERSIONS.start)
 CLUSTER = """
 nodes: [{name: n1, labels: {role: edge}, addresses: [192.168.0.1]}, {name: n2, addresses: [192.168.0.2]}]
 pods:
@@ -92,3 +95,44 @@ def test_cases_and_verdicts_apply_host_policy_only_with_the_setting() -> None:
     assert "host_firewall: true" in off.notes[0]
     for row in evaluate_all(cluster, ["22/TCP", "81/TCP"]):
         assert row.allowed == explain(cluster, row.source, row.destination, row.port).allowed, row
+
+
+FAR, BAD = ([{"matchLabels": {"app": app}}] for app in ("far", "bad"))
+ON_SNAPSHOT = HostReport(NodeName("n1"), HostState.PENDING, VERSION, VERSION, reason="it uses its snapshot")
+
+
+def live(cluster: DescribedCluster, agent: HostFirewall | None) -> Firewalls:
+    """Return the firewalls of a cluster in which n1 has reported that it enforces a snapshot."""
+    described = cluster.firewalls.find("n1")
+    assert described
+    cluster.engine.apply([HostVersionPut(VERSION, described.rules.policies, False)])
+    host = Host(ON_SNAPSHOT.node, ON_SNAPSHOT.state, {}, VERSION, VERSION, ON_SNAPSHOT.reason)
+    return cluster.firewalls._replace(find={"n1": live_firewall(cluster.engine, host, agent)}.get)
+
+
+def explain_live(cluster: DescribedCluster, firewalls: Firewalls, source: str, port: int) -> Side:
+    request = ExplainFlow(PeerSelector(source), PeerSelector("n1"), f"{port}/TCP")
+    return explain_with_hosts(cluster.engine, request, cluster, firewalls).ingress
+
+
+@pytest.mark.parametrize("audit", [False, True])
+@pytest.mark.parametrize("on_22", [{"fromEntities": ["all"]}, {"fromEntities": ["cluster"]}])
+def test_explanation_agrees_with_the_snapshot_that_a_node_enforces(on_22: dict[str, list[str]], audit: bool) -> None:
+    ingress = [on_port(22, **on_22), on_port(80, fromEndpoints=[{}]), on_port(81, fromEndpoints=FAR)]
+    cluster = build(host_policy("a", audit=audit, ingress=ingress, ingressDeny=[on_port(22, fromEndpoints=BAD)]))
+    agent = HostFirewall(True, ON_SNAPSHOT, VERSION, is_snapshot=True)
+    firewalls = live(cluster, agent)
+    entries = StateLookup(dict(take_snapshot(VERSION, cluster.engine.rows(VERSION), {}).entries))
+    for port in (22, 80, 81, 82):
+        side = explain_live(cluster, firewalls, "far", port)
+        verdict = entries.decide(Identity(Reserved.POD), egress=False, protocol=6, port=port)
+        assert (side.allowed, side.audited) == (verdict.allowed, verdict.audited), port
+        assert any("does not tell pods apart" in each for each in side.notes) == (
+            port == 81 or (port == 22 and not audit)
+        )
+    assert explain_live(cluster, firewalls, "n2", 22).allowed
+
+
+def test_explanation_gives_the_reason_of_a_pending_node_whose_agent_is_silent() -> None:
+    cluster = build(EDGE)
+    assert ON_SNAPSHOT.reason in explain_live(cluster, live(cluster, None), "far", 81).notes[0]

@@ -104,6 +104,9 @@ async def test_rollback_to_a_lost_version_enforces_its_snapshot(node):
     node.gone.add(OLD)
     assert (await node.roll_back())[0] is HostState.ROLLED_BACK
     assert (node.state.confirmed_subject, node.firewall.loss) == (SNAPSHOT_SUBJECT, "")
+    assert (node.firewall.enforced(), node.firewall.is_on_snapshot) == (OLD, True)
+    await node.step(HostAssignment(NEW, 2, 100, needs_author=True))
+    assert (node.firewall.enforced(), node.firewall.is_on_snapshot) == (NEW, False)
 
 
 @pytest.mark.parametrize("replacement", [NEW, NO_VERSION])
