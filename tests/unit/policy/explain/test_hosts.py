@@ -1,5 +1,7 @@
 """Tests ``explain``, ``test`` and ``verdicts`` for the nodes of a described cluster."""
 
+from dataclasses import replace
+from functools import partial
 from itertools import product
 
 import pytest
@@ -8,9 +10,13 @@ from cilia.contracts.explanations import Explained, ExplainFlow, PeerSelector, S
 from cilia.contracts.host_policy import HOST_VERSIONS, Host, HostFirewall, HostReport, HostState
 from cilia.contracts.identities import Reserved
 from cilia.contracts.ids import Identity, NodeName
+from cilia.contracts.labels import parse_labels
 from cilia.policy.engine.events import HostVersionPut
+from cilia.policy.engine.selectors import make_peer
 from cilia.policy.engine.verdict import StateLookup
-from cilia.policy.explain.hosts import Firewalls, explain_with_hosts, live_firewall
+from cilia.policy.explain.flow_ends import FlowEnd
+from cilia.policy.explain.hosts import Firewalls, NodeFirewall, explain_host, explain_with_hosts, live_firewall
+from cilia.policy.explain.packet import Packet
 from cilia.policy.simulate.cases import run_cases
 from cilia.policy.simulate.cluster import DescribedCluster, build_cluster
 from cilia.policy.simulate.description import read_description
@@ -136,3 +142,18 @@ def test_explanation_agrees_with_the_snapshot_that_a_node_enforces(on_22: dict[s
 def test_explanation_gives_the_reason_of_a_pending_node_whose_agent_is_silent() -> None:
     cluster = build(EDGE)
     assert ON_SNAPSHOT.reason in explain_live(cluster, live(cluster, None), "far", 81).notes[0]
+
+
+def test_snapshot_is_explained_to_give_a_remote_clusters_pod_only_the_rules_for_any_peer() -> None:
+    ingress = [on_port(22), on_port(80, fromEntities=["cluster-mesh"]), on_port(81)]
+    cluster = build(host_policy("a", ingress=ingress, ingressDeny=[on_port(22, fromEndpoints=BAD)]))
+    firewall = cluster.firewalls.find("n1")
+    assert firewall
+    labels = parse_labels(["k8s:app=far", "k8s:io.cilium.k8s.policy.cluster=east"])
+    pod = FlowEnd("east/far", make_peer(Identity(70_000), labels), is_subject=False)
+
+    def open_ports(firewall: NodeFirewall) -> list[int]:
+        side = partial(explain_host, cluster.engine, firewall, pod, addresses=[], egress=False)
+        return [port for port in (22, 80, 81) if side(Packet(6, port)).allowed]
+
+    assert (open_ports(firewall), open_ports(replace(firewall, is_snapshot=True))) == ([22, 80, 81], [81])
