@@ -43,9 +43,10 @@ def view_gateways(policy: EgressPolicy, reports: Mapping[NodeName, EgressStatus]
     if policy.unknown:
         yield EgressGatewayView(policy.name, "", (), "", "unknown", problems=(policy.unknown,))
         return
+    has_nodes = any(group.nodes for group in policy.groups)
     for group in policy.groups:
         if not group.nodes:
-            problem = f"{group.why_empty}, so the packets are dropped"
+            problem = group.why_empty + ("" if has_nodes else ", so the packets are dropped")
             yield EgressGatewayView(policy.name, "", group.addresses, group.announce, "failed", problems=(problem,))
         yield from (_view_node(policy.name, group, node, reports) for node in group.nodes)
 
@@ -54,7 +55,7 @@ def _view_node(
     policy: str, group: GatewayGroup, node: GatewayNode, reports: Mapping[NodeName, EgressStatus]
 ) -> EgressGatewayView:
     uses = {name: each.used[group.id] for name, each in sorted(reports.items()) if group.id in each.used}
-    used_by = tuple(name for name, use in uses.items() if use.gateway == node.name)
+    used_by = tuple(name for name, use in uses.items() if use.gateway == node.name and not use.is_spare)
     unreachable_from = tuple(name for name, use in uses.items() if node.name not in use.responding)
     report = reports.get(node.name, EgressStatus())
     served = report.served.get(group.id, ServedGroup())

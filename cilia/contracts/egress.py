@@ -81,7 +81,7 @@ class EgressPolicy(Row, frozen=True):
     destinations: tuple[str, ...] = ()
     excluded: tuple[str, ...] = ()
     groups: tuple[GatewayGroup, ...] = ()
-    """Each pod uses one of them."""
+    """Each pod prefers one of them, and the others stand by."""
     unknown: str = ""
     """Why the row cannot be computed. If this is set, agents keep the version that they have."""
     labels: dict[str, str] = {}
@@ -137,6 +137,8 @@ class UsedGroup(Message, frozen=True):
     """The node that gets new flows; empty if they are dropped."""
     responding: tuple[str, ...] = ()
     """The nodes that respond to probes."""
+    is_spare: bool = False
+    """The node's pods send their new flows to other groups of the policy."""
 
 
 class AskEgress(Message, frozen=True):

@@ -52,8 +52,14 @@ def select(
 
 
 def choose_group(policy: EgressPolicy, pod: str) -> GatewayGroup | None:
-    """Return a pod's group by rendezvous hashing, so that a new group moves the fewest pods."""
-    return max(policy.groups, key=lambda group: blake2b(f"{group.id}/{pod}".encode()).digest(), default=None)
+    """Return the group that a pod uses while all gateways work."""
+    ranked = rank_groups(policy, pod)
+    return min(ranked, key=lambda group: (not group.nodes, all(each.is_draining for each in group.nodes)), default=None)
+
+
+def rank_groups(policy: EgressPolicy, pod: str) -> list[GatewayGroup]:
+    """Sort the groups for a pod by rendezvous hashing, so that a new one moves the fewest pods."""
+    return sorted(policy.groups, key=lambda group: blake2b(f"{group.id}/{pod}".encode()).digest(), reverse=True)
 
 
 @lru_cache(maxsize=MAX_PREFIXES)

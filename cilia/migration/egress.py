@@ -17,7 +17,7 @@ def check_egress_policy(at: Field, spec: EgressPolicySpec) -> Iterator[Result]:
         text = "if several nodes match, the others stand by with their own addresses; the destination must accept those"
         yield Support.DIFFERENT, text, at
     if len(policy.groups) > 1:
-        text = "a pod may get another of the egressGateways than in Cilium"
+        text = "a pod may get another of the egressGateways than in Cilium, and uses the others if that one fails"
         yield Support.DIFFERENT, text, child(at, "spec", "egressGateways")
     if policy.excluded:
         text = "excludedCIDRs limit only this policy, so another policy for the same pods may still cover them"

@@ -165,7 +165,7 @@ class EgressWait:
             nodes = [NodeName(each) for each in informer.cache.topology.sites if each not in exempt]
             request = AskEgress(informer.egress.last_change)
         fanout, unconnected = Fanout(informer.bus, AGENT_EGRESS, request), set[NodeName]()
-        groups = {group.id for policy in self._policies() for group in policy.groups}
+        groups = [{group.id for group in policy.groups} for policy in self._policies()]
 
         def find_obstacle(node: NodeName, response: EgressStatus | Refused) -> str:
             if isinstance(response, Refused):
@@ -173,7 +173,8 @@ class EgressWait:
             if response.obstacles:
                 return response.obstacles[0]
             self.done[node] = ServicesInForce(True, endpoints=response.endpoints, realised_ns=time.time_ns())
-            if all(each.gateway for group, each in response.used.items() if group in groups):
+            working = {group for group, each in response.used.items() if each.gateway}
+            if all(some & working for some in groups if not some.isdisjoint(response.used)):
                 return ""
             if node in unconnected:
                 del self.done[node]

@@ -48,7 +48,12 @@ async def agent(stage, name, served=None):
     await join(stage, name)
     (directory := stage.directory / name).mkdir(exist_ok=True)
     own = EgressPolicies(stage.bus, name, str(directory))
-    own.reporting.subscribe(lambda report: report.served.update(dict.fromkeys(own.groups, served or ServedGroup())))
+
+    def add_served(report):
+        groups = (group.id for each in own.policies.values() for group in each.groups)
+        report.served.update(dict.fromkeys(groups, served or ServedGroup()))
+
+    own.reporting.subscribe(add_served)
     loops = (serve_node(stage.bus, name, own.calls()), *(loop() for loop in own.loops().values()))
     tasks = [*map(asyncio.create_task, loops)]
     try:

@@ -24,7 +24,7 @@ from cilia.contracts.egress import (
 from cilia.contracts.explanations import EgressPath, Explained, Side, VerdictReason
 from cilia.contracts.ids import NodeName
 from cilia.contracts.tables import PREFIXES
-from cilia.egress.matching import Selection, match, select
+from cilia.egress.matching import Selection, match, rank_groups, select
 from cilia.errors import NoResponders, Refused, Unavailable
 
 NO_GATEWAY = "no-egress-gateway"
@@ -82,9 +82,17 @@ class EgressPaths:
         return paths, notes
 
     async def _trace(self, pod: str, node: NodeName, selection: Selection, destination: str) -> EgressPath:
-        path, group = EgressPath(pod, selection.policy.name), selection.group
-        if group is None:
-            return replace(path, drop=NO_GATEWAY, problem=f"its labels or those of {node} are not known yet")
+        """Follow the first of the pod's groups that works, as the pod's agent does."""
+        policy, start = selection.policy, EgressPath(pod, selection.policy.name)
+        if selection.group is None:
+            return replace(start, drop=NO_GATEWAY, problem=f"its labels or those of {node} are not known yet")
+        draining = {each.name for group in policy.groups for each in group.nodes if each.is_draining}
+        paths = [await self._trace_group(start, node, group, destination) for group in rank_groups(policy, pod)]
+        paths.sort(key=lambda each: (not each.gateway, each.gateway in draining))
+        others = dict.fromkeys(name for each in paths for name in (each.gateway, *each.standbys))
+        return replace(paths[0], standbys=tuple(name for name in others if name not in ("", paths[0].gateway)))
+
+    async def _trace_group(self, path: EgressPath, node: NodeName, group: GatewayGroup, destination: str) -> EgressPath:
         used = (await self._report_of(node)).used.get(group.id)
         if used is None:
             return replace(path, problem=f"the agent of {node} reports no gateway for it")

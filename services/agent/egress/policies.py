@@ -22,7 +22,6 @@ from cilia.contracts.egress import (
     AskEgress,
     EgressPolicy,
     EgressStatus,
-    GatewayGroup,
     ServedGroup,
     UsedGroup,
 )
@@ -83,11 +82,6 @@ class EgressPolicies(Subsystem):
     def policies(self) -> Mapping[str, EgressPolicy]:
         """The policies by name. None of them is ``unknown``."""
         return self._state.policies
-
-    @property
-    def groups(self) -> dict[int, GatewayGroup]:
-        """The groups of all policies by ID. Each use builds a new dictionary."""
-        return {group.id: group for policy in self.policies.values() for group in policy.groups}
 
     def select(self, labels: Iterable[str], pod: str) -> tuple[Selection, ...]:
         """Return the policies that select the local pod ``namespace/name``."""

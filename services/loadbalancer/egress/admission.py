@@ -58,10 +58,12 @@ def admit_egress(tables: EgressTables, desired: Mapping[str, ServiceObject | Non
 
 def _find_warnings(tables: EgressTables, policy: EgressPolicy) -> Iterator[str]:
     """Yield warnings. An empty string follows each pass over the nodes."""
-    for selector in dict.fromkeys(group.node_selector for group in policy.groups):
+    selectors = dict.fromkeys(group.node_selector for group in policy.groups)
+    effect = "the selected packets are dropped" if len(selectors) == 1 else "that entry has no gateway"
+    for selector in selectors:
         count = sum(selects(selector, row.labels) for row in tables.node_rows.values())
         if not count:
-            yield f"no node matches {selector!r}, so the selected packets are dropped"
+            yield f"no node matches {selector!r}, so {effect}"
         elif count > MAX_GROUP_NODES:
             yield f"{count:,} nodes match {selector!r}; only the first {MAX_GROUP_NODES} by name are gateways"
         yield ""

@@ -25,16 +25,20 @@ def describe_disabled(nodes: Collection[str]) -> str:
 
 
 def describe_unserved(policy: EgressPolicy, responses: Responses) -> str:
-    """Return why some of a policy's packets find no gateway, or an empty string."""
+    """Return why a policy's packets find no gateway, or an empty string."""
+    return "" if _list_working(policy, responses) else _describe_failed_groups("it", policy, responses)
+
+
+def _describe_failed_groups(subject: str, policy: EgressPolicy, responses: Responses) -> str:
     found = []
     for group in policy.groups:
         if not group.nodes:
             found.append(group.why_empty)
         elif len(faults := _list_faults(group, responses)) == len(group.nodes):
-            found += faults
+            found += faults.values()
     # A gateway forwards without its agent.
     state = "is known to work" if any(each.endswith(_SILENT) for each in found) else "works"
-    return f"it has no gateway that {state}: {_join(found)}" if found else ""
+    return f"{subject} has no gateway that {state}: {_join(found)}" if found else ""
 
 
 def has_faults(policy: EgressPolicy, responses: Responses) -> bool:
@@ -49,7 +53,9 @@ def policy_conditions(
     unserved = describe_unserved(policy, responses)
     reason = "Unreadable" if policy.unknown else "Disabled" if disabled else "NoGateway"
     ready = _condition("Ready", reason, policy.unknown or disabled or unserved)
-    redundant = _condition(REDUNDANT, "NoStandby", _describe_single(policy, responses))
+    single = _describe_single(policy, responses)
+    problem = single or _describe_failed_groups("one of its entries", policy, responses)
+    redundant = _condition(REDUNDANT, "NoStandby" if single else "NoGateway", problem)
     return (
         replace(ready, message="; ".join(remarks)) if ready.status else ready,
         Condition(REDUNDANT, False, "NoGateway") if unserved or policy.unknown else redundant,
@@ -68,15 +74,23 @@ def _join(details: Sequence[str]) -> str:
     return "; ".join(distinct[:MAX_DETAILS]) + more
 
 
-def _list_faults(group: GatewayGroup, responses: Responses) -> list[str]:
-    faults, holders = [], dict[str, str]()
+def _list_working(policy: EgressPolicy, responses: Responses) -> set[str]:
+    working = set[str]()
+    for group in policy.groups:
+        working |= {each.name for each in group.nodes} - _list_faults(group, responses).keys()
+    return working
+
+
+def _list_faults(group: GatewayGroup, responses: Responses) -> dict[str, str]:
+    """Describe the fault of each node that does not serve a group, by the node's name."""
+    faults, holders = dict[str, str](), dict[str, str]()
     for node in group.nodes:
         fault = _find_fault(group, responses.get(node.name))
         for address in () if fault else group.addresses:
             if address in responses[node.name].held and (first := holders.setdefault(address, node.name)) != node.name:
                 fault = f"{first} also answers for {address}; check that the switch passes EtherType 0x88b5"
         if fault:
-            faults.append(f"{node.name}: {fault}")
+            faults[node.name] = f"{node.name}: {fault}"
     return faults
 
 
@@ -89,12 +103,12 @@ def _find_fault(group: GatewayGroup, status: EgressStatus | None) -> str:
 
 
 def _describe_single(policy: EgressPolicy, responses: Responses) -> str:
-    found = []
-    for group in policy.groups:
-        faults = _list_faults(group, responses)
-        if len(group.nodes) - len(faults) == 1:
-            found += faults or [f"only {group.nodes[0].name} matches {group.node_selector!r}"]
-    return f"it has no standby gateway: {_join(found)}" if found else ""
+    if len(_list_working(policy, responses)) != 1:
+        return ""
+    found = [fault for group in policy.groups for fault in _list_faults(group, responses).values()]
+    found += (group.why_empty for group in policy.groups if not group.nodes)
+    found = found or [f"only {group.nodes[0].name} matches {group.node_selector!r}" for group in policy.groups]
+    return f"it has no standby gateway: {_join(found)}"
 
 
 def _describe_exhaustion(policy: EgressPolicy, responses: Responses) -> str:

@@ -8,6 +8,7 @@ from ipaddress import ip_address
 from types import SimpleNamespace
 from unittest.mock import Mock
 
+from msgspec.structs import replace
 from scapy.layers.inet import TCP
 from scapy.layers.l2 import Ether
 
@@ -18,7 +19,7 @@ from cilia.concurrency.notify import Signal
 from cilia.contracts.egress import EgressPolicy, EgressSelector, GatewayGroup, GatewayNode
 from cilia.contracts.labels import NAMESPACE
 from cilia.datapath.links import AttachType
-from cilia.egress.matching import select
+from cilia.egress.matching import rank_groups, select
 from laboratory.datapath import rig
 from laboratory.datapath.namespace import Namespace
 from laboratory.datapath.packets import tcp
@@ -44,6 +45,15 @@ def policy(*nodes, draining="", announce="", destinations=("0.0.0.0/0", "::/0"),
     gateways = tuple(GatewayNode(each, NODES[each], each == draining) for each in nodes)
     group = GatewayGroup(GROUP, gateways, announce=announce)
     return EgressPolicy("partner", (EgressSelector("app=web"),), destinations, excluded, (group,))
+
+
+def listed_policy(**fields):
+    """Return a policy with two entries. The client prefers that of "one" to that of "two"."""
+    base = policy("one", "two", **fields)
+    (whole,) = base.groups
+    base = replace(base, groups=tuple(GatewayGroup(each) for each in (GROUP, GROUP + 1)))
+    ranked = zip(rank_groups(base, record_of(rig.A).full_name), whole.nodes, strict=True)
+    return replace(base, groups=tuple(replace(whole, id=group.id, nodes=(node,)) for group, node in ranked))
 
 
 def record_of(pod, app="web"):
@@ -96,10 +106,10 @@ class Policies:
 
     def __init__(self):
         self.changed, self.reporting = Signal(), Signal()
-        self.rows, self.groups, self.is_known, self.is_complete = (), {}, False, False
+        self.policies, self.is_known, self.is_complete = {}, False, False
 
     def select(self, labels, pod):
-        return select(self.rows, labels, {}, pod)
+        return select(self.policies.values(), labels, {}, pod)
 
 
 class Site:
@@ -137,12 +147,11 @@ class Site:
         if frame[4] == EgressFrame.DATA:
             self.received.append((name, Ether(frame)))
         elif name not in self.dead:
-            self.inject(
-                frame[:26] + b"".join(ip_address(each).packed for each in ADDRESSES.values()), name, EgressFrame.ANSWER
-            )
+            answer = frame[:26] + b"".join(ip_address(each).packed for each in ADDRESSES.values())
+            self.inject(answer, name, EgressFrame.ANSWER, int.from_bytes(frame[8:12]))
 
-    def inject(self, frame, gateway="one", kind=EgressFrame.REPLY):
-        self.network.gateways[gateway].sendto(VXLAN_HEADER + header(kind) + frame[12:], (rig.NODE, PORT))
+    def inject(self, frame, gateway="one", kind=EgressFrame.REPLY, group=GROUP):
+        self.network.gateways[gateway].sendto(VXLAN_HEADER + header(kind, group) + frame[12:], (rig.NODE, PORT))
 
     def report(self):
         self.policies.reporting.emit(report := EgressReport())
@@ -150,7 +159,7 @@ class Site:
 
     def publish(self, *rows, is_complete=True):
         known = self.policies
-        known.rows, known.groups = rows, {group.id: group for row in rows for group in row.groups}
+        known.policies = {row.name: row for row in rows}
         known.is_known, known.is_complete = True, is_complete
         known.changed.emit()
 
@@ -161,7 +170,8 @@ class Site:
     async def fail(self, *dead):
         """Silence these of the two gateways, and wait until the agent has noticed."""
         self.dead = set(dead)
-        await until(lambda: set(self.report().used[GROUP].responding) == {"one", "two"} - self.dead)
+        alive = {"one", "two"} - self.dead
+        await until(lambda: {name for each in self.report().used.values() for name in each.responding} == alive)
 
     def way(self, flags="S", port=40000, to=None):
         return self.way_of(tcp(self.client, to or self.server, port, 80, flags))
@@ -173,7 +183,7 @@ class Site:
         if ran.retval == rig.TC_ACT_SHOT:
             return next(each.reason for each in self.node.events() if each.reason and each.hook == Hook.FROM_POD)
         packet = Ether(ran.packet)
-        if not ran.packet.startswith(header(EgressFrame.DATA)):
+        if not ran.packet.startswith((header(EgressFrame.DATA), header(EgressFrame.DATA, GROUP + 1))):
             return "reset" if TCP in packet and packet[TCP].flags.R else "direct"
         flows = self.node.flows6 if self.family == 6 else self.node.flows
         (node,) = {entry.side[entry.initiator].tunnel for key, entry in flows.items() if packet.sport in key.port}

@@ -19,7 +19,7 @@ from laboratory.datapath.packets import sent, udp
 from services.agent.datapath.loader.datapath import EGRESS_PATH_ENTRIES, unpin_egress_rules
 from services.agent.egress.source import failover
 from services.agent.egress.source.resets import build_keepalive
-from tests.bpf.egress_source.site import MAX_RULES, SECONDS, policy, record_of, until
+from tests.bpf.egress_source.site import MAX_RULES, SECONDS, listed_policy, policy, record_of, until
 
 NO_GATEWAY = DropReason.NO_EGRESS_GATEWAY
 ipv4_only = pytest.mark.parametrize("scene", ["IPv4"], indirect=True)
@@ -73,6 +73,34 @@ async def test_failover_to_another_address_resets_tcp_and_moves_udp(site):
     assert (site.way("A"), site.way_of(datagram), site.way(port=1)) == ("reset", "two", "two")
     await site.fail()
     assert (site.way("A", 1), site.way(port=2)) == ("two", "one")
+
+
+@pytest.mark.parametrize("announce", ["", "l2"])
+async def test_pod_uses_another_entry_of_the_list_while_its_own_has_no_gateway(site, announce):
+    await site.apply(listed_policy(announce=announce))
+    datagram = udp(site.client, site.server, 7, 7)
+    assert (site.way(), site.way_of(datagram)) == ("one", "one")
+    await site.fail("one")
+    assert (site.way("A"), site.way_of(datagram), site.way(port=1)) == ("reset", "two", "two")
+    assert not [*site.agent.warnings()]
+    assert {each.gateway: each.is_spare for each in site.report().used.values()} == {"": True, "two": False}
+    await site.stop()
+    site.start()
+    await site.apply(listed_policy(announce=announce), is_complete=False)
+    assert (site.way("A", 1), site.way(port=2)) == ("two", "two")
+    await site.fail()
+    assert (site.way("A", 1), site.way(port=3)) == ("two", "one")
+    await site.fail("one", "two")
+    assert site.way(port=4) == NO_GATEWAY
+    assert len([*site.agent.warnings()]) == 1
+
+
+@ipv4_only
+async def test_new_flows_avoid_an_entry_whose_only_node_is_drained(site):
+    await site.apply(listed_policy())
+    assert site.way() == "one"
+    await site.apply(listed_policy(draining="one"))
+    assert (site.way("A"), site.way(port=1)) == ("one", "two")
 
 
 @ipv4_only

@@ -6,12 +6,12 @@ from contextlib import closing
 
 import pytest
 
-from laboratory.balancing.clients import Flow
+from laboratory.balancing.clients import ClientPath, Flow
 from laboratory.egress.gateways import control_plane_stopped, time_of_first_answer, wait_for_gateways
-from laboratory.egress.manifests import EGRESS_IPS, GATEWAYS, egress_policy, floating_policy
+from laboratory.egress.manifests import EGRESS_IPS, GATEWAYS, egress_policy, floating_policy, on_nodes
 from laboratory.wait import block_until
 from tests.cluster.egress import SWEEP_SECONDS
-from tests.cluster.egress.scene import expect_alive, targets
+from tests.cluster.egress.scene import expect_alive, source_of, targets
 
 pytestmark = pytest.mark.cluster
 FAILOVER_SECONDS = 2
@@ -60,6 +60,23 @@ def test_failover_to_another_address_resets_lost_connections_and_keeps_later_one
     scene.expect(scene.own("node2"))
     expect_alive(later)
     scene.expect_log(scene.own("node2"), scene.own("node3"))
+
+
+def test_pod_fails_over_to_another_entry_of_a_list_and_returns(scene):
+    scene.apply(egress_policy(egressGateways=[on_nodes(each) for each in GATEWAYS]), gateways=())
+    ways = [ClientPath(scene.client, target) for target in targets(scene.partner, ["tcp"])]
+    own, other = sorted(GATEWAYS, key=lambda node: source_of(ways[0]) not in scene.own(node))
+    lost = [scene.undo.enter_context(closing(Flow(scene.client, way.target))) for way in ways]
+    with control_plane_stopped(scene.cluster), scene.segment.unplugged(own):
+        expect_failover(scene)
+        scene.expect(scene.own(other), scene.client)
+        for flow in lost:
+            with pytest.raises(ConnectionError):
+                flow.ask()
+        later = scene.hold()
+    block_until(lambda: {*map(source_of, ways)} == {*scene.own(own)}, poll_seconds=0.1)
+    expect_alive(later)
+    scene.expect_log(*map(scene.own, GATEWAYS))
 
 
 def test_nothing_leaves_while_all_gateways_are_dead(scene):

@@ -21,6 +21,7 @@ from cilia.contracts.reports import Report
 from cilia.contracts.settings import Setting, Settings
 from cilia.contracts.tables import Node
 from cilia.egress.gateways import resolve_policy
+from cilia.egress.matching import rank_groups
 from tests.unit.commands.fake_cluster import UNAVAILABLE, FakeBus, FakeCluster, FakeSession
 from tests.unit.commands.samples import ENDPOINTS, IDENTITIES, LOCAL, NODE1, NODES, status
 
@@ -120,6 +121,26 @@ def test_explain_chooses_the_gateway_by_ip_family_and_knows_its_protocols(cluste
     script(cluster, "node2", "node3", text=policy(egressIP=""), node3=ServedGroup((ADDRESS, "2001:db8::3")))
     assert "through node3 as 2001:db8::3 (no standby)" in cluster.run("explain", "shop/web", "2001:db8::1", "443").out
     assert "(nat-protocol)" in cluster.run("explain", "shop/web", PARTNER, "443/SCTP").out
+
+
+def test_explain_and_egress_list_follow_a_pod_to_another_entry_of_a_list(cluster):
+    script(cluster, "node2", "node3")
+    row = cluster.tables["egress"]["partner"]
+    (whole,) = row.groups
+    row = replace(row, groups=tuple(replace(whole, id=n, nodes=(each,)) for n, each in enumerate(whole.nodes, 1)))
+    cluster.tables["egress"] = {"partner": row}
+    (own, first), (other, second) = ((each.id, each.nodes[0].name) for each in rank_groups(row, "shop/web"))
+
+    def show(own_use, other_use):
+        cluster.answers["node.node1.egress"] = EgressStatus(used={own: own_use, other: other_use})
+        states = {each["node"]: each["state"] for each in cluster.run("egress", "list", "-o", "json").json}
+        (note,) = cluster.run("explain", "shop/web", PARTNER, "443", "-o", "json").json["egress"]["notes"]
+        return states[first], states[second], note.partition(" through ")[2]
+
+    healthy = show(UsedGroup(first, (first,)), UsedGroup(second, (second,), is_spare=True))
+    assert healthy == ("active", "standby", f"{first} as {ADDRESS} (standby: {second})")
+    failed = show(UsedGroup(is_spare=True), UsedGroup(second, (second,)))
+    assert failed == ("unreachable", "active", f"{second} as {ADDRESS} (no standby)")
 
 
 def test_explain_warns_if_it_cannot_read_the_egress_gateway_policies(cluster):

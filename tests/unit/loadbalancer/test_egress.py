@@ -4,10 +4,11 @@ import pytest
 
 from cilia.allocation.errors import NoCapacity
 from cilia.contracts.announcements import Condition
-from cilia.contracts.egress import MAX_GROUP_NODES
+from cilia.contracts.egress import MAX_GROUP_NODES, EgressStatus, ServedGroup
 from cilia.contracts.node_labels import NodeLabels
 from cilia.contracts.tables import Node
 from services.loadbalancer.egress import admission
+from services.loadbalancer.egress.conditions import policy_conditions
 from services.loadbalancer.egress.derivation import KEY_PREFIX, PENDING, PolicyReport
 from services.loadbalancer.egress.overlaps import find_overlaps, find_rivals
 from services.loadbalancer.state.pods import labels_of
@@ -60,6 +61,29 @@ def test_edited_policy_is_not_ready_by_the_report_of_its_last_version():
     assert [*settle(world).conditions.values()] == [ready]
     world.apply(manifest(egressGateway=entry("192.0.2.8")))
     assert [*settle(world).conditions.values()] == [(PENDING,)]
+
+
+@pytest.mark.parametrize(
+    ("working", "reasons", "text"),
+    [
+        ("abc", ["Ready", "Redundant"], ""),
+        ("ab", ["Ready", "NoGateway"], "one of its entries has no gateway that works: c: broken"),
+        ("a", ["Ready", "NoStandby"], "it has no standby gateway: b: broken; c: broken"),
+        ("", ["NoGateway", "NoGateway"], "it has no gateway that works: a: broken; b: broken; c: broken"),
+    ],
+)
+def test_entries_of_a_list_count_as_standbys_of_each_other(working, reasons, text):
+    world, names = World(), "abc"
+    for number, name in enumerate(names):
+        world.write({KEYS.node(name): Node(name, f"192.0.2.6{number}", labels=(f"role={name}",))})
+    world.apply(manifest(egressGateways=[entry("", name) for name in names]))
+    row = settle(world).policies["partner"]
+    responses = {
+        name: EgressStatus(served={group.id: ServedGroup(problem="" if name in working else "broken")})
+        for name, group in zip(names, row.groups, strict=True)
+    }
+    found = policy_conditions(row, responses, disabled="", overlap="", remarks=())[:2]
+    assert ([each.reason for each in found], "".join(each.message for each in found)) == (reasons, text)
 
 
 @pytest.mark.parametrize("limit", ["MAX_GROUPS", "MAX_PREFIXES"])

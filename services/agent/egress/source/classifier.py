@@ -4,12 +4,13 @@ A pod is classified when its record changes, which is before cilia_endpoints let
 """
 
 import asyncio
-from collections.abc import Set
+from collections.abc import Iterable, Set
 from typing import Final
 
 from cilia.concurrency.notify import Broadcast, Wakeup, finishes_within
 from cilia.datapath.errors import MapError
 from cilia.datapath.objects import LoadedObject
+from cilia.egress.matching import Selection, rank_groups
 from services.agent.egress.policies import EgressPolicies
 from services.agent.egress.source.failover import Failover
 from services.agent.egress.source.rules import (
@@ -17,6 +18,7 @@ from services.agent.egress.source.rules import (
     API_SERVER,
     UNCLASSIFIED,
     UNSELECTED,
+    Choices,
     Destination,
     RuleMap,
     Rules,
@@ -36,7 +38,8 @@ class Classifier:
     """The only writer of cilia_egress_rules.
 
     Attributes:
-        selected: For each selected pod's ID, the name of the policy by group ID.
+        selected: The policies that select each pod, by its ID.
+        choices: The groups that each pod's new flows use, by its ID.
         errors: Why a pod is unclassified, by its ID.
     """
 
@@ -52,8 +55,11 @@ class Classifier:
     ) -> None:
         self._policies, self._pods, self._table = policies, pods, table
         self.rules = RuleMap(objects)
-        self.failover = Failover(objects, wire, node, self._renew_flows)
-        self.selected: dict[int, dict[int, str]] = {}
+        self.failover = Failover(
+            objects, wire, node=node, renew_flows=self._renew_flows, choose_again=self._choose_again
+        )
+        self.selected: dict[int, tuple[Selection, ...]] = {}
+        self.choices: dict[int, Choices] = {}
         self.errors: dict[int, str] = {}
         self._subjects = {_subject(pod): pod for pod in pods if pod.identity}
         inherited = {key.group for key in self.failover.entries}
@@ -61,7 +67,7 @@ class Classifier:
         """The groups through which each pod may have flows."""
         entries = self.rules.entries.values()
         self._api_servers = {key for rules in entries for key, rule in rules.items() if rule == API_SERVER}
-        self._cache: dict[tuple[tuple[str, int], ...], Rules] = {}
+        self._cache: dict[object, Rules] = {}
         self._pending: set[Subject] = set()
         self._wakeup, self._reconciled = Wakeup(), Broadcast()
         self._classified = {each.endpoint for each in self.rules.entries}
@@ -126,19 +132,34 @@ class Classifier:
         if not (policies.is_complete or (policies.is_known and pod.id in self._classified)):
             return
         selections = policies.select(set(pod.labels).difference(pod.ignored_labels), pod.full_name)
-        key = tuple((policy.name, group.id if group else 0) for policy, group in selections)
+        choices = self._choose_groups(pod, selections)
+        key = bool(selections), *choices.items()
         if key not in self._cache:
-            self._cache[key] = build_rules(selections, self._api_servers)
-        for policy, group in selections:
-            if group:
-                self.failover.use(group, policy.families)
-                self._used.setdefault(pod.id, set()).add(group.id)
+            self._cache[key] = build_rules(selections, choices, self._api_servers)
         if selections:
             self.failover.write()
         if is_latest or self._pods.get(pod.id) == pod:
-            self.selected[pod.id] = {group: name for name, group in key}
+            self.selected[pod.id], self.choices[pod.id] = selections, choices
         self._classified.add(pod.id)
         self._write(pod, self._cache[key])
+
+    def _choose_groups(self, pod: Pod, selections: Iterable[Selection]) -> Choices:
+        """Use all groups of each policy, because they stand by for each other."""
+        choices = {}
+        for policy, own in selections:
+            groups, families = rank_groups(policy, pod.full_name) if own else [], policy.families
+            for group in groups:
+                self.failover.use(policy.name, group, families)
+                self._used.setdefault(pod.id, set()).add(group.id)
+            for family in families:
+                choices[policy.name, family] = self.failover.choose_group(groups, family) if groups else 0
+        return choices
+
+    def _choose_again(self, names: Set[str]) -> None:
+        """Switch the rules at once, so that a client whose connection is reset finds a gateway."""
+        for pod in self._subjects.values():
+            if any(policy.name in names and len(policy.groups) > 1 for policy, _ in self.selected.get(pod.id, ())):
+                self._classify(pod)
 
     def _write(self, pod: Pod, rules: Rules) -> None:
         old = self.rules.entries.get(_subject(pod), rules)
@@ -164,15 +185,16 @@ class Classifier:
             self._classified.discard(gone)
             self._used.pop(gone, None)
             self.selected.pop(gone, None)
+            self.choices.pop(gone, None)
             self.errors.pop(gone, None)
 
     def _update_groups(self) -> None:
         """Keep each existing group that a running pod has used, because its flows stay with it."""
-        groups = self._policies.groups
+        groups = {group.id: (name, group) for name, each in self._policies.policies.items() for group in each.groups}
         wanted = groups.keys() & set[int]().union(*self._used.values())
         for key in self.failover.entries:
             if not key.node and key.group in wanted:
-                self.failover.use(groups[key.group], [key.family])
+                self.failover.use(*groups[key.group], [key.family])
         self.failover.retain(wanted)
         self.failover.write()
         if not self.failover.error:

@@ -2,7 +2,7 @@
 
 import asyncio
 import logging
-from collections.abc import Callable, Iterable, Iterator, Set
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence, Set
 from typing import Final
 
 from cilia.abi import maps
@@ -12,7 +12,14 @@ from cilia.concurrency.notify import Wakeup
 from cilia.contracts.egress import GatewayGroup, UsedGroup
 from cilia.datapath.errors import MapError
 from cilia.datapath.objects import LoadedObject
-from services.agent.egress.source.paths import STANDBY_ROUNDS, STARTUP_ROUNDS, GroupPaths, follow_gateway, path_id
+from services.agent.egress.source.paths import (
+    NO_GATEWAY,
+    STANDBY_ROUNDS,
+    STARTUP_ROUNDS,
+    GroupPaths,
+    follow_gateway,
+    path_id,
+)
 from services.agent.egress.source.resets import find_connections
 from services.agent.egress.source.wire import Wire
 
@@ -27,10 +34,20 @@ class Failover:
     Args:
         node: This node's end of the tunnel.
         renew_flows: Has the flows of some groups evaluated again.
+        choose_again: Has the pods of some policies choose among their groups again.
     """
 
-    def __init__(self, objects: LoadedObject, wire: Wire, node: int, renew_flows: Callable[[Set[int]], None]) -> None:
-        self._objects, self._wire, self._node, self._renew_flows = objects, wire, node, renew_flows
+    def __init__(
+        self,
+        objects: LoadedObject,
+        wire: Wire,
+        *,
+        node: int,
+        renew_flows: Callable[[Set[int]], None],
+        choose_again: Callable[[Set[str]], None],
+    ) -> None:
+        self._objects, self._wire, self._node = objects, wire, node
+        self._renew_flows, self._choose_again = renew_flows, choose_again
         self._map = objects.map(maps.EGRESS_PATHS)
         self.entries = dict(self._map.items())
         self.error = ""
@@ -45,14 +62,24 @@ class Failover:
         """Close the map."""
         self._map.close()
 
-    def use(self, group: GatewayGroup, families: Iterable[int]) -> None:
+    def use(self, policy: str, group: GatewayGroup, families: Iterable[int]) -> None:
         """Add or update a group. It keeps its earlier families, which may still have flows."""
         known = self._groups.setdefault(group.id, {})
         for paths in known.values():
             paths.set_group(group)
-        known |= {each: GroupPaths(group, each, self.entries) for each in families if each not in known}
+        for family in set(families) - known.keys():
+            known[family] = GroupPaths(policy, group, family=family, inherited=self.entries)
         self._kept.discard(group.id)
         self._has_groups.set()
+
+    def choose_group(self, groups: Sequence[GatewayGroup], family: int) -> int:
+        """Return the ID of the first of a policy's groups whose gateway has the best rank."""
+
+        def rank(group: GatewayGroup) -> tuple[bool, ...]:
+            paths = self._groups[group.id].get(family)
+            return paths.rank() if paths else NO_GATEWAY
+
+        return min(groups, key=rank).id
 
     def retain(self, groups: Set[int]) -> None:
         """Remove all other groups. The next :meth:`write` ends their connections."""
@@ -101,13 +128,22 @@ class Failover:
             sent = self._wire.probe({(paths.group.id, node) for paths in self._all() for node in paths.gateways})
             await asyncio.sleep(PROBE_SECONDS)
             answers = dict.fromkeys(sent, "") | self._wire.read_answers(STARTUP_ROUNDS * len(sent))
-            for paths in self._all():
-                before = paths.choose()
-                paths.record(answers)
-                if (node := paths.choose()) != before:
-                    name = paths.gateways[node].name if node else "no gateway"
-                    log.info("new IPv%d flows of egress gateway group %d use %s", paths.family, paths.group.id, name)
+            self._record(answers)
             self.write()
+
+    def _record(self, answers: Mapping[EgressPathKey, str]) -> None:
+        answered = {(paths.policy, paths.family) for paths in self._all() if paths.has_answer(answers)}
+        reranked = set[str]()
+        for paths in self._all():
+            before, rank = paths.choose(), paths.rank()
+            paths.record(answers, has_answer=(paths.policy, paths.family) in answered)
+            if (node := paths.choose()) != before:
+                name = paths.gateways[node].name if node else "no gateway"
+                log.info("new IPv%d flows of egress gateway group %d use %s", paths.family, paths.group.id, name)
+            if paths.rank() != rank:
+                reranked.add(paths.policy)
+        if reranked:
+            self._choose_again(reranked)
 
     async def reset_lost(self) -> None:
         """End the connections of lost gateways, until cancelled."""
@@ -125,9 +161,10 @@ class Failover:
         responding = {each.name for each in gateways if each.has_answered and not each.is_silent}
         return UsedGroup(next(chosen, ""), tuple(sorted(responding)))
 
-    def list_awaited(self, group: int) -> set[str]:
-        """Return the new gateways of a group whose first answer is still expected."""
-        gateways = [each for paths in self._groups.get(group, {}).values() for each in paths.gateways.values()]
+    def list_awaited(self, groups: Iterable[int]) -> set[str]:
+        """Return the new gateways of a policy's groups whose first answer is still expected."""
+        families = (paths for group in groups for paths in self._groups.get(group, {}).values())
+        gateways = [each for paths in families for each in paths.gateways.values()]
         rounds = STANDBY_ROUNDS if any(each.has_answered for each in gateways) else STARTUP_ROUNDS
         settled = {each.name for each in gateways if each.has_answered or each.misses >= rounds}
         return {each.name for each in gateways} - settled

@@ -18,6 +18,8 @@ STANDBY_ROUNDS: Final = 12
 """The same once another gateway has answered. It is well below the default timeout of ``--wait``,
 because a node without the egress address never answers.
 """
+NO_GATEWAY: Final = (True, True, True)
+"""The rank of a group whose gateways are all silent."""
 
 Paths = Mapping[EgressPathKey, EgressPath]
 
@@ -29,8 +31,8 @@ class Gateway:
     Attributes:
         address: The egress address in its latest answer.
         misses: Rounds since that answer.
-        lone_misses: Those of these rounds in which another gateway answered. Only they move
-            established flows, because in other rounds the fault may be this node's own.
+        lone_misses: Those of these rounds in which another gateway of the policy answered. Only
+            they end established flows, because in other rounds the fault may be this node's own.
     """
 
     name: str = ""
@@ -45,16 +47,27 @@ class Gateway:
         """Whether the gateway gets no new flows."""
         return self.misses >= MAX_MISSES
 
+    @property
+    def is_lost(self) -> bool:
+        """Whether the gateway is silent, and this node is not the cause."""
+        return self.lone_misses >= MAX_MISSES
+
+    @property
+    def rank(self) -> tuple[bool, bool, bool]:
+        """New flows use the first gateway with the lowest rank."""
+        return self.is_silent, not self.has_answered, self.is_draining
+
 
 class GroupPaths:
     """The gateways of one group for one IP family.
 
     Args:
+        policy: The name of the group's policy.
         inherited: The entries of cilia_egress_paths, so that a restarted agent moves no flow.
     """
 
-    def __init__(self, group: GatewayGroup, family: int, inherited: Paths) -> None:
-        self.family = family
+    def __init__(self, policy: str, group: GatewayGroup, *, family: int, inherited: Paths) -> None:
+        self.policy, self.family = policy, family
         self.gateways: dict[int, Gateway] = {}
         self.set_group(group)
         for node, gateway in self.gateways.items():
@@ -75,10 +88,17 @@ class GroupPaths:
             gateway = self.gateways[node] = known.get(node) or Gateway()
             gateway.name, gateway.is_draining = each.name, each.is_draining
 
-    def record(self, answers: Mapping[EgressPathKey, str]) -> None:
-        """Count a round. Each probed gateway has an egress address, or else an empty string."""
+    def has_answer(self, answers: Mapping[EgressPathKey, str]) -> bool:
+        """Return True if one of the gateways has answered in a round."""
+        return any(answers.get(self.key(node)) for node in self.gateways)
+
+    def record(self, answers: Mapping[EgressPathKey, str], *, has_answer: bool) -> None:
+        """Count a round. Each probed gateway has an egress address, or else an empty string.
+
+        Args:
+            has_answer: A gateway of the policy has answered for this IP family.
+        """
         probed = [(each, answers[key]) for node, each in self.gateways.items() if (key := self.key(node)) in answers]
-        has_answer = any(address for _, address in probed)
         for gateway, address in probed:
             if address:
                 gateway.has_answered, gateway.address = True, address
@@ -89,19 +109,23 @@ class GroupPaths:
 
     def choose(self) -> int:
         """Return the gateway for new flows, or 0. It need not have been probed yet."""
-        usable = ((node, each) for node, each in self.gateways.items() if not each.is_silent)
-        ranks = {node: (not each.has_answered, each.is_draining) for node, each in usable}
+        ranks = {node: each.rank for node, each in self.gateways.items() if not each.is_silent}
         return min(ranks, key=ranks.__getitem__, default=0)
+
+    def rank(self) -> tuple[bool, ...]:
+        """Return the rank of the gateway for new flows, or NO_GATEWAY."""
+        return self.gateways[node].rank if (node := self.choose()) else NO_GATEWAY
 
     def entries(self) -> dict[EgressPathKey, EgressPath]:
         """Return the entries of cilia_egress_paths."""
         chosen, is_floating = self.choose(), self.group.is_floating
         entries = {self.key(0): EgressPath(chosen, is_floating, False)}
+        are_all_lost = all(each.is_lost for each in self.gateways.values())
         for node, gateway in self.gateways.items():
-            if is_floating:
+            if is_floating and not are_all_lost:
                 target = chosen if chosen and (gateway.is_silent or gateway.is_draining) else node
             else:
-                target = node if gateway.lone_misses < MAX_MISSES else 0
+                target = 0 if gateway.is_lost else node
             entries[self.key(node)] = EgressPath(target, is_floating, gateway.is_silent)
         return entries
 

@@ -28,6 +28,8 @@ class Destination(NamedTuple):
 
 
 Rules = Mapping[Destination, EgressRule]
+Choices = Mapping[tuple[str, int], int]
+"""The group for a pod's new flows, by the name of the policy and the IP family. 0 drops them."""
 
 DIRECT, DROP = EgressRule(0, 1), EgressRule(0, 0)
 API_SERVER: Final = EgressRule(0, 2)
@@ -44,13 +46,13 @@ def destination_of(network: Network) -> Destination:
     return Destination(length, network.version, parse_packed(str(network.network_address)))
 
 
-def build_rules(selections: Sequence[Selection], api_servers: Iterable[Destination]) -> Rules:
+def build_rules(selections: Sequence[Selection], groups: Choices, api_servers: Iterable[Destination]) -> Rules:
     """Return the rules of a pod that these policies select."""
     if not selections:
         return UNSELECTED
     rules = dict(UNSELECTED)
     for network, found in resolve_prefixes(selections).items():
-        rules[destination_of(network)] = (EgressRule(found.group.id, 0) if found.group else DROP) if found else DIRECT
+        rules[destination_of(network)] = EgressRule(groups[found.policy.name, network.version], 0) if found else DIRECT
     return rules | dict.fromkeys(api_servers, API_SERVER)
 
 

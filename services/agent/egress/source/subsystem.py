@@ -5,6 +5,8 @@ from collections.abc import Iterable, Iterator
 from ipaddress import ip_network
 from typing import Final
 
+from msgspec.structs import replace
+
 from cilia.abi import maps
 from cilia.contracts.tables import ONE_SHARD
 from cilia.process.lifecycle import Loop
@@ -61,10 +63,12 @@ class EgressSource(Subsystem):
     def warnings(self) -> Iterable[str]:
         """Return why the flows of local pods are dropped."""
         yield from self._list_failures()
-        for group, name in self._list_groups().items():
-            if not group:
+        for name, groups in self._list_groups():
+            if not groups:
                 yield f"egress gateway policy {name} drops flows, because a pod's or this node's labels are not known"
-            elif not (self._failover.describe(group).gateway or self._failover.list_awaited(group)):
+            elif not (
+                any(self._failover.describe(each).gateway for each in groups) or self._failover.list_awaited(groups)
+            ):
                 yield f"egress gateway policy {name} drops new flows, because no gateway responds on UDP port {self._port}"
 
     def map_entries(self) -> MapEntryCounters:
@@ -80,8 +84,12 @@ class EgressSource(Subsystem):
         wrong = self._failover.repair() + (self._rules.repair(found) if writes == self._rules.writes else [])
         return [summarise_drift("egress rules", wrong, len(wrong))]
 
-    def _list_groups(self) -> dict[int, str]:
-        return {group: name for groups in self._classifier.selected.values() for group, name in groups.items()}
+    def _list_groups(self) -> list[tuple[str, tuple[int, ...]]]:
+        """Return the policies of local pods with their groups; none if labels are unknown."""
+        found = {(each.name, bool(own)): each for some in self._classifier.selected.values() for each, own in some}
+        return [
+            (name, tuple(group.id for group in each.groups if is_known)) for (name, is_known), each in found.items()
+        ]
 
     def _list_failures(self) -> Iterator[str]:
         return filter(None, (self._failover.error, min(self._classifier.errors.values(), default="")))
@@ -92,9 +100,12 @@ class EgressSource(Subsystem):
         if not self._classifier.is_current:
             report.obstacles.append("the agent is applying the egress gateway policies to its pods")
         awaited: set[str] = set()
-        for group in filter(None, self._list_groups()):
-            report.used[group] = self._failover.describe(group)
-            awaited |= self._failover.list_awaited(group)
+        chosen = {group for each in self._classifier.choices.values() for group in each.values()}
+        for _, groups in self._list_groups():
+            report.used |= {
+                each: replace(self._failover.describe(each), is_spare=each not in chosen) for each in groups
+            }
+            awaited |= self._failover.list_awaited(groups)
         report.obstacles += (f"egress gateway {name} has not responded yet" for name in sorted(awaited))
 
     async def _watch_api_servers(self) -> None:
