@@ -117,6 +117,7 @@ class Site:
         self.network, self.node, self.client, self.server = network, network.node, scene.client, scene.server
         self.family = 6 if scene.is_ipv6 else 4
         self.pods, self.dead, self.received = Endpoints([record_of(rig.A), record_of(rig.B)]), set(), []
+        self.unserved = set()
         self._stack, self._tasks = ExitStack(), []
 
     def start(self):
@@ -146,9 +147,11 @@ class Site:
         frame = self.network.gateways[name].recv(2000)[len(VXLAN_HEADER) :]
         if frame[4] == EgressFrame.DATA:
             self.received.append((name, Ether(frame)))
-        elif name not in self.dead:
+            return
+        group = int.from_bytes(frame[8:12])
+        if name not in self.dead and (name, group) not in self.unserved:
             answer = frame[:26] + b"".join(ip_address(each).packed for each in ADDRESSES.values())
-            self.inject(answer, name, EgressFrame.ANSWER, int.from_bytes(frame[8:12]))
+            self.inject(answer, name, EgressFrame.ANSWER, group)
 
     def inject(self, frame, gateway="one", kind=EgressFrame.REPLY, group=GROUP):
         self.network.gateways[gateway].sendto(VXLAN_HEADER + header(kind, group) + frame[12:], (rig.NODE, PORT))

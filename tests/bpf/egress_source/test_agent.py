@@ -19,7 +19,8 @@ from laboratory.datapath.packets import sent, udp
 from services.agent.datapath.loader.datapath import EGRESS_PATH_ENTRIES, unpin_egress_rules
 from services.agent.egress.source import failover
 from services.agent.egress.source.resets import build_keepalive
-from tests.bpf.egress_source.site import MAX_RULES, SECONDS, listed_policy, policy, record_of, until
+from services.agent.egress.source.wire import Wire
+from tests.bpf.egress_source.site import GROUP, MAX_RULES, SECONDS, listed_policy, policy, record_of, until
 
 NO_GATEWAY = DropReason.NO_EGRESS_GATEWAY
 ipv4_only = pytest.mark.parametrize("scene", ["IPv4"], indirect=True)
@@ -168,6 +169,24 @@ async def test_deleted_pod_leaves_no_rules_and_emptied_maps_are_repaired(site):
             rig.empty(table)
     assert [bool((await site.agent.check_drift())[0].differences) for _ in range(2)] == [True, False]
     assert site.way() == "one"
+
+
+@ipv4_only
+async def test_policies_share_the_probes_of_a_gateway_and_still_fail_over_alone_or_together(site, monkeypatch):
+    base, rounds, probe = policy("one", "two", destinations=("0.0.0.0/0",)), [], Wire.probe
+    monkeypatch.setattr(Wire, "probe", lambda wire, targets: rounds.append(len(targets)) or probe(wire, targets))
+    await site.apply(*(replace(base, name=f"p{n}", groups=(replace(base.groups[0], id=GROUP + n),)) for n in range(9)))
+    await until(lambda: len(rounds) > 100 and rounds[-20:] == [2] * 20)
+
+    def gateways():
+        return [each.gateway for _, each in sorted(site.report().used.items())]
+
+    site.unserved = {("one", GROUP)}
+    await until(lambda: gateways() == ["two"] + ["one"] * 8)
+    await site.fail("one")
+    assert gateways() == ["two"] * 9
+    site.dead = site.unserved = set()
+    await until(lambda: gateways() == ["one"] * 9)
 
 
 @ipv4_only

@@ -21,6 +21,7 @@ from services.agent.egress.source.paths import (
     path_id,
 )
 from services.agent.egress.source.resets import find_connections
+from services.agent.egress.source.schedule import ProbeSchedule, Target
 from services.agent.egress.source.wire import Wire
 
 log = logging.getLogger(__name__)
@@ -57,6 +58,7 @@ class Failover:
         """Groups whose entries stay, although their policies are not known."""
         self._lost: set[EgressPathKey] = set()
         self._has_groups, self._has_lost = Wakeup(), Wakeup()
+        self._schedule, self._has_new_targets = ProbeSchedule(), False
 
     def close(self) -> None:
         """Close the map."""
@@ -70,6 +72,7 @@ class Failover:
         for family in set(families) - known.keys():
             known[family] = GroupPaths(policy, group, family=family, inherited=self.entries)
         self._kept.discard(group.id)
+        self._has_new_targets = True
         self._has_groups.set()
 
     def choose_group(self, groups: Sequence[GatewayGroup], family: int) -> int:
@@ -85,6 +88,7 @@ class Failover:
         """Remove all other groups. The next :meth:`write` ends their connections."""
         self._groups = {group: paths for group, paths in self._groups.items() if group in groups}
         self._kept &= groups
+        self._has_new_targets = True
 
     def _all(self) -> Iterator[GroupPaths]:
         return (paths for families in self._groups.values() for paths in families.values())
@@ -122,14 +126,24 @@ class Failover:
 
     async def run(self) -> None:
         """Probe until cancelled. Answers wait in the socket, so a late agent misses none."""
+        rounds_left = 0
         while True:
             while not (self._groups or self.error):
                 await self._has_groups.wait()
-            sent = self._wire.probe({(paths.group.id, node) for paths in self._all() for node in paths.gateways})
+            if self._has_new_targets:
+                self._has_new_targets, rounds_left = False, STARTUP_ROUNDS
+                self._schedule.set_targets(
+                    {Target(each.group.id, node) for each in self._all() for node in each.gateways}
+                )
+            due = self._schedule.choose()
+            sent = {*map(Target._make, self._wire.probe(due))}
             await asyncio.sleep(PROBE_SECONDS)
-            answers = dict.fromkeys(sent, "") | self._wire.read_answers(STARTUP_ROUNDS * len(sent))
-            self._record(answers)
-            self.write()
+            if self._schedule.record(sent, self._wire.read_answers(STARTUP_ROUNDS * len(sent))):
+                rounds_left = STARTUP_ROUNDS
+            if rounds_left or self.error:  # after that, further misses change nothing
+                rounds_left = max(rounds_left - (sent == due), 0)
+                self._record(self._schedule.list_results(due - sent))
+                self.write()
 
     def _record(self, answers: Mapping[EgressPathKey, str]) -> None:
         answered = {(paths.policy, paths.family) for paths in self._all() if paths.has_answer(answers)}

@@ -52,8 +52,8 @@ class Wire:
             return error.errno not in LOCAL_SHORTAGES
         return True
 
-    def probe(self, targets: Iterable[tuple[int, int]]) -> list[EgressPathKey]:
-        """Probe each pair of a group and a node, and return the paths that should answer."""
+    def probe(self, targets: Iterable[tuple[int, int]]) -> list[tuple[int, int]]:
+        """Probe each pair of a group and a node, and return the pairs that should answer."""
         try:
             self._receiver.bind((self._device, EgressWire.ETHERTYPE))  # the device may be a new one
         except OSError:
@@ -62,7 +62,7 @@ class Wire:
         for group, node in targets:
             probe = EgressProbe(self._cookie, node.to_bytes(4), bytes(4), bytes(16))
             if self.send(EgressFrame.PROBE, group, node, EgressWire.ETHERTYPE.to_bytes(2) + probe.pack()):
-                sent += [EgressPathKey(group, node, 4), EgressPathKey(group, node, 6)]
+                sent.append((group, node))
         return sent
 
     def read_answers(self, limit: int) -> dict[EgressPathKey, str]:
