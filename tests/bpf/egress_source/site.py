@@ -120,8 +120,10 @@ class Site:
         self.unserved = set()
         self._stack, self._tasks = ExitStack(), []
 
-    def start(self):
+    def start(self, *saved):
         objects, self.policies = self.node.objects, Policies()
+        if saved:
+            self.publish(*saved, is_complete=False)
         revisions = self._stack.enter_context(closing(AddressRevisions(objects)))
         table = self._stack.enter_context(closing(EndpointMap(objects, revisions)))
         kernel = Mock(objects=objects, readers=SimpleNamespace(run=asyncio.to_thread))

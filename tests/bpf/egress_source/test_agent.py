@@ -147,6 +147,16 @@ async def test_restart_without_control_plane_keeps_state_and_still_fails_over(si
 
 
 @ipv4_only
+async def test_running_pod_keeps_its_saved_policy_if_the_agent_starts_with_empty_maps(site):
+    await site.stop()
+    for layout in (maps.EGRESS_RULES, maps.EGRESS_PATHS):
+        with site.node.objects.map(layout) as table:
+            rig.empty(table)
+    site.start(policy("one"))
+    assert site.way() == "one"
+
+
+@ipv4_only
 async def test_pod_whose_rules_do_not_fit_cannot_leave(site):
     many = tuple(map(str, ip_network("198.18.0.0/24")))[:MAX_RULES]
     site.publish(policy("one", excluded=many))

@@ -72,9 +72,13 @@ class Classifier:
         self._wakeup, self._reconciled = Wakeup(), Broadcast()
         self._classified = {each.endpoint for each in self.rules.entries}
         """The pods to which saved policies may be applied."""
-        if ANY_POD not in self.rules.entries:  # the feature was off, so running pods keep their way
+        if ANY_POD not in self.rules.entries:
             for subject in self._subjects.keys() - self.rules.entries.keys():
-                self.rules.put(subject, UNSELECTED)
+                if policies.is_known:  # the feature was on, and the pinned maps are lost
+                    self._classified.add(subject.endpoint)
+                    self._classify(self._subjects[subject])
+                else:  # the feature was off, so running pods keep their way
+                    self.rules.put(subject, UNSELECTED)
             self.rules.put(ANY_POD, UNCLASSIFIED)
         self._renew_flows(inherited)  # the previous agent may have ended in the middle of a fail-over
         pods.changing.subscribe(self._on_pod_change)
