@@ -154,10 +154,11 @@ def _find_warnings(spec: Mapping, policy: EgressPolicy) -> Iterator[str]:
     if idle := _find_idle_exclusion(policy):
         yield f"spec.excludedCIDRs: {idle} has no effect, because no destination contains it"
     named = [each for each in policy.groups if each.addresses]
+    effect = "are dropped" if policy.groups[0].is_floating else "use an address of the device that has the egressIP"
     if 6 in policy.families and not all(each.egress_ipv6 for each in named):
-        yield f"packets to its IPv6 destinations are dropped; name an IPv6 address in the annotation {IPV6}"
+        yield f"packets to its IPv6 destinations {effect}; name an IPv6 address in the annotation {IPV6}"
     if 4 in policy.families and not all(each.egress_ipv4 for each in named):
-        yield "packets to its IPv4 destinations are dropped; set egressIP to an IPv4 address"
+        yield f"packets to its IPv4 destinations {effect}; set egressIP to an IPv4 address"
     pods, nodes = {each.pods for each in policy.selectors}, {each.nodes for each in policy.selectors}
     if len(set(policy.selectors)) < len(pods) * len(nodes):
         yield "each nodeSelector in spec.selectors limits only its own item; Cilium applies them to all items together"

@@ -48,7 +48,9 @@ class GatewayGroup(Row, frozen=True):
     """Sorted by name. The first node that works is the gateway, and the others stand by."""
     egress_ipv4: str = ""
     egress_ipv6: str = ""
-    """If only one of the two addresses is set, packets of the other family are dropped."""
+    """If only one of the two addresses is set, the other family uses the first address of the same
+    device. If the address floats, that family is dropped.
+    """
     interface: str = ""
     """Without addresses, use the first of this device, or else of the default route's device."""
     announce: str = ""

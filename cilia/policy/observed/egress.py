@@ -93,8 +93,10 @@ class _Sources:
     def _describe(self, group: GatewayGroup, destination: str) -> str:
         if self._knows_nodes and not group.nodes:
             return DROPPED
+        if address := group.egress_ipv6 if ":" in destination else group.egress_ipv4:
+            return address
         if group.addresses:
-            return (group.egress_ipv6 if ":" in destination else group.egress_ipv4) or DROPPED
+            return DROPPED if group.is_floating else f"the device of {group.addresses[0]}"
         node = min(group.nodes, key=lambda each: each.is_draining).name if group.nodes else f"{{{group.node_selector}}}"
         return f"{group.interface or 'the uplink'} of {node}"
 

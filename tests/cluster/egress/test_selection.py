@@ -28,6 +28,13 @@ def test_only_selected_pods_leave_with_the_egress_ip_on_the_gateways_device(scen
     scene.expect_log(EGRESS_IPS, scene.own("node1"), scene.own("node2"))
 
 
+def test_ipv6_leaves_with_the_address_of_the_device_that_has_the_ipv4_egress_ip(scene):
+    scene.add_addresses(scene.hosts["node2"], EGRESS_IPS)
+    scene.apply(egress_policy(egressGateway=on_nodes("node2", egressIP=EGRESS_IPS[0])), gateways=["node2"])
+    scene.expect(expected := (EGRESS_IPS[0], scene.own("node2")[1]))
+    scene.expect_log(expected)
+
+
 def test_100_new_pods_never_leave_with_another_address(scene):
     """cilium/cilium#26503. Every fourth pod has a new identity."""
     scene.apply(floating_policy())

@@ -42,8 +42,9 @@ def test_invalid_field_is_refused_by_its_path(fields, path):
         ({"selectors": []}, "spec.selectors is empty"),
         ({"egressGateways": [entry("192.0.2.8")]}, "spec.egressGateway has no effect"),
         ({"excludedCIDRs": ["10.0.0.0/8", "fd00::/8"]}, "fd00::/8 has no effect"),
-        ({"destinationCIDRs": ["::/0"]}, "IPv6 destinations are dropped"),
-        ({"egressGateway": entry("2001:db8::7")}, "IPv4 destinations are dropped"),
+        ({"destinationCIDRs": ["::/0"]}, "IPv6 destinations use an address of the device"),
+        ({"egressGateway": entry("2001:db8::7")}, "IPv4 destinations use an address of the device"),
+        ({"destinationCIDRs": ["::/0"], "annotations": {ANNOUNCE: "l2"}}, "IPv6 destinations are dropped"),
         ({"selectors": [{"podSelector": having(a=x), "nodeSelector": having(b=x)} for x in "xy"]}, "its own item"),
     ],
 )

@@ -19,7 +19,7 @@ PAIRS = [
     ("fields", "support", "text"),
     [
         ({}, Support.UNCHANGED, "it is supported"),
-        ({"destinationCIDRs": ["::/0"]}, Support.UNCHANGED, "IPv6 destinations are dropped"),
+        ({"destinationCIDRs": ["::/0"]}, Support.UNCHANGED, "IPv6 destinations use an address of the device"),
         ({"egressGateway": {"nodeSelector": {}}}, Support.DIFFERENT, "stand by with their own addresses"),
         ({"egressGateways": [GATEWAY, GATEWAY | {"egressIP": "192.0.2.11"}]}, Support.DIFFERENT, "another of the"),
         ({"excludedCIDRs": ["10.0.0.0/8"]}, Support.DIFFERENT, "limit only this policy"),

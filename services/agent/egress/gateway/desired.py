@@ -47,7 +47,9 @@ def plan_group(
         families: IP versions of the policy's destinations. Only their problems are reported.
         ports: The setting ``egress_gateway_ports``.
     """
-    exits = {version: _plan_exit(group, host, version) for version in (4, 6)}
+    named = {4: group.egress_ipv4, 6: group.egress_ipv6}
+    versions = (each for each in named if each in families or named[each] or not group.addresses)
+    exits = dict.fromkeys(named, (NO_EXIT, "")) | {each: _plan_exit(group, host, each) for each in versions}
     sharing = [each for each in group.nodes if group.is_floating or each.name == node]
     peers = tuple(each.ipv4 for each in sharing if each.name != node)[: EgressNatLimit.PEERS]
     first, last = ports or ((FIRST_PORT, LAST_PORT) if group.is_floating else host.nat_ports)
@@ -88,9 +90,11 @@ def _find_address(group: GatewayGroup, host: Host, version: int) -> tuple[str, i
         if device := next((each.ifindex for each in present if each.address == wanted.packed), 0):
             return named, device
         raise LookupError(f"no device has the address {named}")
-    if group.addresses:
+    if group.is_floating:
         raise LookupError(f"the policy names no IPv{version} egress address")
-    if group.interface:
+    if group.addresses:  # as in Cilium, the other family's address selects the device
+        _, device = _find_address(group, host, 6 if version == 4 else 4)
+    elif group.interface:
         device = next((index for index, name in host.names.items() if name == group.interface), 0)
         if not device:
             raise LookupError(f"there is no device {group.interface}")

@@ -65,9 +65,25 @@ def test_group_that_cannot_be_served_names_the_reason(fields, problem):
     assert (is_ready(plan(**fields).entry), plan(**fields).problem) == (False, problem)
 
 
-def test_named_ipv4_address_does_not_let_ipv6_leave_with_another():
+def test_other_family_leaves_with_the_address_of_the_device_that_has_the_egress_ip():
+    """Cilium does so, and its policies can name only one address."""
     planned = plan(families=(4, 6), egress_ipv4="192.0.2.1")
-    assert (planned.entry.ipv6.is_ready, planned.problem) == (False, "the policy names no IPv6 egress address")
+    assert (planned.entry.ipv6, planned.problem) == ((parse_packed("2001:db8::2"), 2, False, True), "")
+    assert plan(families=(4, 6), egress_ipv6="2001:db8::1").entry.ipv4.address == parse_packed("192.0.2.1")
+    assert not plan(egress_ipv4="192.0.2.1").entry.ipv6.is_ready
+
+
+@pytest.mark.parametrize(
+    ("fields", "problem"),
+    [
+        ({"egress_ipv4": "192.0.2.9", "announce": "l2"}, "the policy names no IPv6 egress address"),
+        ({"egress_ipv4": "192.0.2.9"}, "no device has the address 192.0.2.9"),
+        ({"egress_ipv4": "203.0.113.1"}, "eth1 has no global IPv6 address"),
+    ],
+)
+def test_named_ipv4_address_does_not_let_ipv6_leave_with_that_of_another_device(fields, problem):
+    planned = plan(families=(4, 6), **fields)
+    assert (planned.entry.ipv6.is_ready, planned.problem) == (False, problem)
 
 
 def test_gateways_of_a_floating_address_divide_the_ports():
