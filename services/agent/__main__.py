@@ -225,7 +225,8 @@ def _open_egress(
     add(policies)
     add(source := EgressSource(config, kernel, find(NodeSubsystem), find(EndpointSubsystem), policies))
     find(FlowSubsystem).follow_egress(source.gateway_of)
-    add(gateway := EgressGateway(config, kernel, policies, find(ConntrackSubsystem).gc))
+    nodes = find(NodeSubsystem).tables.nodes
+    add(gateway := EgressGateway(config, kernel, policies, find(ConntrackSubsystem).gc, nodes.wait_complete))
     claims = KernelClaims(lambda: gateway.maps.claims if gateway.maps else None)
     bgp, events = find(BgpSubsystem), find(EventSubsystem).log
     add(floating := FloatingAddresses(config.cluster, kernel, policies, bgp=bgp, log=events, claims=claims))

@@ -3,6 +3,7 @@
 import asyncio
 from contextlib import closing
 from types import SimpleNamespace
+from unittest.mock import AsyncMock
 
 from msgspec.structs import replace
 
@@ -74,7 +75,7 @@ async def test_subsystem_follows_carrier_and_routes_and_leaves_nothing_after_the
     policy = EgressPolicy("partner", destinations=("0.0.0.0/0",), groups=(replace(OWN, interface="eth1"),))
     policies = SimpleNamespace(changed=Signal(), reporting=Signal(), is_known=True, policies={"partner": policy})
     conntrack = SimpleNamespace(timeouts=TimeoutConfig(), sweep_seconds=30)
-    subsystem, ready = await kernel.run(EgressGateway, gateway.config, kernel, policies, conntrack), []
+    subsystem, ready = await kernel.run(EgressGateway, gateway.config, kernel, policies, conntrack, AsyncMock()), []
     subsystem.ready.subscribe(ready.append)
 
     async def expect(served):

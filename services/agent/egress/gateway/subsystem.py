@@ -3,7 +3,7 @@
 import asyncio
 import logging
 import time
-from collections.abc import Iterable
+from collections.abc import Awaitable, Callable, Iterable
 from contextlib import closing
 from typing import Final
 
@@ -38,13 +38,23 @@ SWEEP_CPU_SHARE: Final = 0.1
 class EgressGateway(Subsystem):
     """The gateway groups that list this node.
 
+    Args:
+        wait_for_nodes: Returns once the agent has received the cluster's nodes.
+
     Attributes:
         ready: Emitted with the groups whose probes the kernel answers, once they are known and
             after each change.
     """
 
-    def __init__(self, config: Config, kernel: Kernel, policies: EgressPolicies, conntrack: ConntrackGc) -> None:
-        self.ready = Signal[frozenset[int]]()
+    def __init__(
+        self,
+        config: Config,
+        kernel: Kernel,
+        policies: EgressPolicies,
+        conntrack: ConntrackGc,
+        wait_for_nodes: Callable[[], Awaitable[object]],
+    ) -> None:
+        self.ready, self._wait_for_nodes = Signal[frozenset[int]](), wait_for_nodes
         self._config, self._kernel, self._policies, self._conntrack = config, kernel, policies, conntrack
         self._sockets = self.own(PeerSockets(config.vxlan_port))
         self._groups: GroupReconciler | None = None
@@ -107,6 +117,10 @@ class EgressGateway(Subsystem):
             report.served.update((group.id, ServedGroup(problem=self._error)) for group, _ in self._list_own_groups())
 
     async def _run(self) -> None:
+        if not self._kernel.egress_hooks.is_wanted:
+            # After a reboot, the saved policies would make the node take its floating addresses,
+            # although its kernel accepts no frame from any other node yet.
+            await self._wait_for_nodes()
         while True:
             await self._wakeup.wait(CHECK_SECONDS if self._groups or self._error else None)
             if not self._policies.is_known:
