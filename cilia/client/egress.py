@@ -59,7 +59,12 @@ def _view_node(
     unreachable_from = tuple(name for name, use in uses.items() if node.name not in use.responding)
     report = reports.get(node.name, EgressStatus())
     served = report.served.get(group.id, ServedGroup())
-    problems = [served.problem, report.unannounced.get(group.id, ""), *report.obstacles]
+    problems = [
+        served.problem,
+        report.unannounced.get(group.id, ""),
+        report.doubts.get(group.id, ""),
+        *report.obstacles,
+    ]
     problems += (
         f"{each.address} has no free port for {each.destination} ({count(each.drops, 'drop')})"
         for each in served.exhausted

@@ -163,6 +163,8 @@ class EgressStatus(Message, frozen=True):
     """Number of local pods that a policy selects."""
     held: tuple[str, ...] = ()
     """The floating addresses for which the node answers ARP or NDP."""
+    doubts: dict[int, str] = {}
+    """Why the replies to a group's announced addresses may not arrive."""
 
 
 AGENT_EGRESS = Call("agent", "egress", AskEgress, EgressStatus, OBSERVERS)

@@ -49,6 +49,7 @@ class EgressReport:
     unannounced: dict[int, str] = field(default_factory=dict)
     endpoints: int = 0
     held: tuple[str, ...] = ()
+    doubts: dict[int, str] = field(default_factory=dict)
 
 
 class _Saved(msgspec.Struct, frozen=True):
@@ -115,7 +116,13 @@ class EgressPolicies(Subsystem):
         self.reporting.emit(report)
         obstacles = tuple(filter(None, (self._describe_incomplete(), *report.obstacles)))
         return EgressStatus(
-            obstacles, report.served, report.used, report.unannounced, report.endpoints, held=report.held
+            obstacles,
+            report.served,
+            report.used,
+            report.unannounced,
+            report.endpoints,
+            held=report.held,
+            doubts=report.doubts,
         )
 
     async def _subscribe(self) -> None:

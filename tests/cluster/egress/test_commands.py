@@ -4,10 +4,14 @@ from contextlib import closing
 
 import pytest
 
+from cilia.localcluster.namespaces import ip
 from laboratory.balancing.clients import SILENCE_SECONDS, ClientPath, distinct_flow
 from laboratory.balancing.control import text_of
 from laboratory.balancing.manifests import TARGET_PORT
 from laboratory.egress.manifests import EGRESS_IPS, egress_policy, floating_policy
+from laboratory.policies import Policies
+from laboratory.wait import block_until
+from services.agent.network.nat.health import CHECK_SECONDS
 from tests.cluster.egress import BASE
 from tests.cluster.egress.scene import source_of, targets
 
@@ -55,6 +59,28 @@ def test_status_names_a_missing_standby_until_it_gets_the_address(scene):
     scene.add_addresses(scene.hosts["node2"], EGRESS_IPS)
     scene.wait_for("node2", "node3")
     scene.cilia("status", "--strict", "--wait", "--timeout=60")
+
+
+def test_status_names_a_gateway_that_has_no_route_to_one_destination(scene):
+    gateway, route = f"-n {scene.hosts['node2'].network}", f"blackhole {scene.partner.ipv4}"
+    ip(gateway, [f"route add {route}"])
+    scene.apply(egress_policy())
+
+    def is_reported():
+        assert isinstance(source_of(ClientPath(scene.client, targets(scene.partner)[0]), seconds=0.5), OSError)
+        return "this egress gateway has no" in " ".join(Policies(scene.cluster).cilia("status").stdout.split())
+
+    try:
+        block_until(is_reported, seconds=4 * CHECK_SECONDS)
+    finally:
+        ip(gateway, [f"route del {route}"])
+    scene.cilia("status", "--strict", "--wait", "--timeout=60")
+
+
+def test_egress_list_warns_about_an_l2_address_outside_the_gateways_subnets(scene):
+    scene.apply(floating_policy(addresses=("192.0.2.7", EGRESS_IPS[1])))
+    for view in scene.show("egress", "list"):
+        assert [each.partition(",")[0] for each in view["problems"]] == ["192.0.2.7 is in no subnet of the uplinks"]
 
 
 def test_port_exhaustion_is_reported_by_destination_and_evicts_nothing(scene):

@@ -108,6 +108,9 @@ class FloatingAddresses(Subsystem):
                 cause = self._bgp.why_unadvertised(self._route_of(address, policy, group))
             else:
                 cause = self._why_unclaimed(address)
+                if not any(each.contains(address) for each in self._kernel.devices.segments.values()):
+                    text = "is in no subnet of the uplinks, so replies arrive only if the router has it on its link"
+                    report.doubts.setdefault(group.id, f"{address} {text}")
             if cause:
                 report.unannounced.setdefault(group.id, f"{address} is not announced: {cause}")
 

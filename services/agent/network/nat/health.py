@@ -22,6 +22,7 @@ _SHORTAGES: Final = {
     DropReason.NAT_NO_PORT: "all NAT ports to a destination are in use",
     DropReason.NAT_NO_ROOM: "the map cilia_nat is full",
     DropReason.NAT_QUOTA: "a pod has reached its quota of NAT mappings",
+    DropReason.NO_EGRESS_IP: "this egress gateway has no route to their destination through an Ethernet uplink",
 }
 
 
