@@ -4,6 +4,7 @@ import asyncio
 import socket
 import time
 from ipaddress import ip_network
+from unittest.mock import Mock
 
 import pytest
 from msgspec.structs import replace
@@ -20,6 +21,7 @@ from services.agent.datapath.loader.datapath import EGRESS_PATH_ENTRIES, unpin_e
 from services.agent.egress.source import failover
 from services.agent.egress.source.resets import build_keepalive
 from services.agent.egress.source.wire import Wire
+from services.agent.pods.endpoint.store import Endpoints
 from tests.bpf.egress_source.site import GROUP, MAX_RULES, SECONDS, listed_policy, policy, record_of, until
 
 NO_GATEWAY = DropReason.NO_EGRESS_GATEWAY
@@ -197,6 +199,21 @@ async def test_policies_share_the_probes_of_a_gateway_and_still_fail_over_alone_
     assert gateways() == ["two"] * 9
     site.dead = site.unserved = set()
     await until(lambda: gateways() == ["one"] * 9)
+
+
+@ipv4_only
+async def test_node_stops_probing_when_its_last_selected_pod_is_deleted(site, monkeypatch):
+    await site.stop()
+    site.pods = Endpoints()
+    site.start()
+    site.pods.put(pod := record_of(rig.B._replace(id=9)))
+    await site.apply(policy("one", "two"))
+    assert site.report().used
+    site.pods.put(replace(pod, disconnecting=True))
+    await until(lambda: not site.report().used)
+    monkeypatch.setattr(Wire, "probe", probe := Mock(return_value=[]))
+    await asyncio.sleep(20 * failover.PROBE_SECONDS)
+    assert not probe.called
 
 
 @ipv4_only

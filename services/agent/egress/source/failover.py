@@ -129,6 +129,7 @@ class Failover:
         rounds_left = 0
         while True:
             while not (self._groups or self.error):
+                self._schedule = ProbeSchedule()  # its results would be outdated
                 await self._has_groups.wait()
             if self._has_new_targets:
                 self._has_new_targets, rounds_left = False, STARTUP_ROUNDS
