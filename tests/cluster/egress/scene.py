@@ -6,7 +6,7 @@ from dataclasses import replace
 from ipaddress import ip_address
 from itertools import cycle
 
-from cilia.contracts.egress import EGRESS
+from cilia.contracts.egress import EGRESS, AskEgress, EgressStatus
 from cilia.localcluster.namespaces import ip
 from laboratory.balancing.clients import SILENCE_SECONDS, ClientPath, Target, distinct_flow
 from laboratory.balancing.control import text_of
@@ -15,7 +15,7 @@ from laboratory.balancing.segment import Segment
 from laboratory.balancing.site import Site
 from laboratory.egress.client_log import ClientLog
 from laboratory.egress.gateways import wait_for_gateways
-from laboratory.egress.manifests import EGRESS_IPS, GATEWAYS, KIND, OTHER_IPS
+from laboratory.egress.manifests import EGRESS_IPS, GATEWAYS, KIND, OTHER_IPS, egress_policy, on_nodes
 from laboratory.policies import Policies
 from laboratory.wait import block_until
 from tests.cluster.host_firewall.scene import PASS_SECONDS, Connection, run_in
@@ -76,6 +76,16 @@ class Scene(Site):
         self.cilia("apply", "-f", "-", "--wait", text=text_of(*documents))
         if gateways:
             self.wait_for(*gateways)
+
+    def apply_list(self):
+        """Apply a policy with an entry for each gateway, and wait until both respond to node1."""
+        self.apply(egress_policy(egressGateways=[on_nodes(each) for each in GATEWAYS]), gateways=())
+
+        def list_responding():
+            used = self.cluster.agent_call("node1", "egress", AskEgress(), EgressStatus).used.values()
+            return {name for each in used for name in each.responding}
+
+        block_until(lambda: list_responding() == {*GATEWAYS}, poll_seconds=0.1)
 
     def delete(self, *names):
         self.cilia("delete", "--wait", *(f"{KIND}//{name}" for name in names))

@@ -8,7 +8,7 @@ import pytest
 
 from laboratory.balancing.clients import ClientPath, Flow
 from laboratory.egress.gateways import control_plane_stopped, time_of_first_answer, wait_for_gateways
-from laboratory.egress.manifests import EGRESS_IPS, GATEWAYS, egress_policy, floating_policy, on_nodes
+from laboratory.egress.manifests import EGRESS_IPS, GATEWAYS, egress_policy, floating_policy
 from laboratory.wait import block_until
 from tests.cluster.egress import SWEEP_SECONDS
 from tests.cluster.egress.scene import expect_alive, source_of, targets
@@ -63,7 +63,7 @@ def test_failover_to_another_address_resets_lost_connections_and_keeps_later_one
 
 
 def test_pod_fails_over_to_another_entry_of_a_list_and_returns(scene):
-    scene.apply(egress_policy(egressGateways=[on_nodes(each) for each in GATEWAYS]), gateways=())
+    scene.apply_list()
     ways = [ClientPath(scene.client, target) for target in targets(scene.partner, ["tcp"])]
     own, other = sorted(GATEWAYS, key=lambda node: source_of(ways[0]) not in scene.own(node))
     lost = [scene.undo.enter_context(closing(Flow(scene.client, way.target))) for way in ways]

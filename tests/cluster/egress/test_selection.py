@@ -71,7 +71,7 @@ def test_egress_selector_follows_the_labels_of_pod_and_node(scene):
 
 def test_each_pod_keeps_one_gateway_of_a_list(scene):
     pods = [scene.cluster.pod("node1", "shop", f"replica-{number}", {"app": "many"}) for number in range(8)]
-    scene.apply(egress_policy(egressGateways=[on_nodes("node2"), on_nodes("node3")]), gateways=())
+    scene.apply_list()
     pairs = {host.ipv4: host.addresses for host in scene.hosts.values()}
     for pod in pods:
         scene.expect(pairs[source_of(ClientPath(pod, targets(scene.partner)[0]))], pod)
