@@ -21,13 +21,13 @@ async def test_rejected_policy_has_no_gateway_or_keeps_its_accepted_version(rig,
         for cidr in ("198.51.100.0/24", "203.0.113.0/24"):
             rig.api.apply(manifest(annotations={ANNOUNCE: "arp"}, destinationCIDRs=[cidr]))
             await wait_until(lambda cidr=cidr: any(cidr in each.destinations for each in own.policies.values()))
-            assert [each.nodes for each in own.groups.values()] == [()]
+            assert [group.nodes for each in own.policies.values() for group in each.groups] == [()]
         rig.api.apply(manifest(annotations={ANNOUNCE: "l2"}))
         await rig.wait_reason("Ready", "Ready", "partner", KIND)
         rig.api.apply(manifest(egressGateway=entry("224.0.0.1")))
         await rig.wait_reason("Ready", "Refused", "partner", KIND)
         await rig.settle()
-        assert [each.addresses for each in own.groups.values()] == [("192.0.2.7",)]
+        assert [group.addresses for each in own.policies.values() for group in each.groups] == [("192.0.2.7",)]
         rig.api.delete(KIND, "partner")
         await wait_while(lambda: own.policies)
 
