@@ -84,6 +84,8 @@ class Update(Struct, frozen=True, kw_only=True):
     """Entries that the agent has not obtained. The replica keeps its own copies."""
     lacks_denials: bool = False
     """The agent has no denials yet. The replica keeps its own, and takes no further Service."""
+    absent_networks: tuple[str, ...] = ()
+    """The pod networks of absent nodes. The replica removes no denial of their pods."""
 
     def __repr__(self) -> str:
         """Leave the entries out, so that no log or traceback has a key."""

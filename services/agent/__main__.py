@@ -138,7 +138,7 @@ async def open_subsystems(
     k8s = add(WorkloadSubsystem(config, node, endpoints, host, lb, redirects)) if config.kubernetes.enabled else None
     cni = add(CniSubsystem(config, kernel, node, endpoints, deletions, k8s))
     probes = add(ProbeSubsystem(kernel, endpoints, echo_port=config.health.port))
-    gateways = add(GatewaySubsystem(config, bus, pods, lb, add(HttpFlowSubsystem(config, kernel, flows))))
+    gateways = add(GatewaySubsystem(config, node, pods, lb, add(HttpFlowSubsystem(config, kernel, flows))))
     endpoints.holds.confirming_pod.subscribe(gateways.await_client)
     add(GatewayReplicaSubsystem(config, pods, endpoints.lifecycle, lb, gateways))
     add(AbsentNodeSubsystem(node, ipcache, policy.reconciler, endpoints))

@@ -7,8 +7,9 @@ checksum, and the first record is the full state.
 import logging
 import struct
 import zlib
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from contextlib import suppress
+from ipaddress import IPv4Network, IPv6Network, ip_address, ip_network
 from pathlib import Path
 from typing import Final
 
@@ -62,6 +63,8 @@ class State:
             changes |= dict.fromkeys(self.entries.keys() - update.entries.keys() - set(update.unknown))
         if update.lacks_denials:
             changes = {key: value for key, value in changes.items() if not self._needs_denials(key)}
+        if networks := [*map(ip_network, update.absent_networks)]:
+            changes = {key: value for key, value in changes.items() if value or not _may_deny(key, networks)}
         for key, value in changes.items():
             if key[0] == EntryKind.SECRET and key in self.entries:
                 self._room = -1  # a withdrawn key must not stay in the file
@@ -94,6 +97,13 @@ class State:
             self._room, self._has_failed = -1, True
             with suppress(OSError):
                 self._path.unlink()  # an outdated copy could bring back withdrawn routes
+
+
+def _may_deny(key: EntryKey, networks: Sequence[IPv4Network | IPv6Network]) -> bool:
+    """Return True if an entry may deny a pod in some networks."""
+    if key[0] == EntryKind.CLIENT:
+        return any(ip_address(key[1]) in each for each in networks)
+    return key[0] == EntryKind.DENIED
 
 
 def _encode_record(update: Update) -> bytes:

@@ -10,12 +10,14 @@ import pytest
 from msgspec.structs import replace
 
 from cilia.contracts.agent import AwaitSecrets
-from cilia.contracts.gateway_denials import POLICY_GATEWAY_DENIALS, Denials
+from cilia.contracts.gateway_denials import POLICY_GATEWAY_DENIALS, AwaitDenials, DenialGroup, Denials
 from cilia.contracts.gateway_labels import replica_labels
 from cilia.contracts.gateways import AwaitGateway, GatewayKey, GatewayPart, gateway_shard
+from cilia.contracts.ids import REVISIONS
 from cilia.contracts.secrets import Secret, SecretsFetched
 from cilia.contracts.services import Backend, BackendKey, Service, ServicePort, ServiceType
 from cilia.contracts.subjects import Subjects
+from cilia.contracts.tables import Node, PodAddresses, PodKey
 from cilia.errors import Unavailable
 from cilia.table.subscriber import TableSubscriber
 from laboratory.certificates import self_signed
@@ -27,7 +29,7 @@ from services.agent.lb.gateway import subsystem
 from services.agent.pods.endpoint.store import Endpoints
 from services.agent.security.proxy.settings import ProxyConfig
 from tests.fakes.clock import end
-from tests.gateway.replica.clients import get
+from tests.gateway.replica.clients import get, status_of
 from tests.gateway.replica.parts import BASE, WEB, listener
 
 GATEWAY = "shop/cilium-gateway-web"
@@ -42,6 +44,7 @@ class Agent:
         self.table = Mock(TableSubscriber, **{"sequence.return_value": 7, "has_unread.return_value": False})
         self.table.rows.return_value = {GatewayKey(GATEWAY, name): GatewayPart(each) for name, each in PARTS.items()}
         self.table.changes.return_value = AsyncMock()
+        self.nodes = Mock(TableSubscriber)
         self.balancer.sequence_of = lambda _: 7
         self.bus.call.side_effect = lambda call, *_, **__: (
             Denials(7, "", ()) if call is POLICY_GATEWAY_DENIALS else DEFAULT
@@ -52,7 +55,13 @@ class Agent:
             SimpleNamespace(node="n", proxy=ProxyConfig()),
             Mock(gateway_flows=lambda: Mock(run=AsyncMock())),
         )
-        self.gateways = subsystem.GatewaySubsystem(config, self.bus, self.pods, self.balancer, flows)
+        self.gateways = subsystem.GatewaySubsystem(
+            config,
+            SimpleNamespace(bus=self.bus, tables=SimpleNamespace(nodes=self.nodes)),
+            self.pods,
+            self.balancer,
+            flows,
+        )
         self.task = asyncio.create_task(self.gateways.loops()["gateways"]())
 
     def set_backend(self, port):
@@ -105,6 +114,49 @@ async def test_restarted_agent_without_secrets_leaves_the_key_and_sends_backends
     assert "could not be fetched" in secret
     assert "may lack changes of policy" in denials
     assert ((await agent.wait()).obstacle, await get("/app", 443)) == ("", (200, "8002"))
+
+
+async def test_new_backend_waits_for_the_denials_but_a_removal_does_not(agent):
+    async def respond_late(*_, **__):
+        await may_respond.wait()
+        return Denials(8, "")
+
+    async def is_removed():
+        return await status_of("/app") == 503
+
+    may_respond, agent.bus.call.side_effect = asyncio.Event(), respond_late
+    agent.balancer.sequence_of = lambda _: 8
+    agent.set_backend(8002)
+    await wait_until(is_removed)
+    may_respond.set()
+    assert ((await agent.wait()).obstacle, await get("/app")) == ("", (200, "8002"))
+
+
+async def test_pod_of_an_absent_node_stays_denied_after_etcd_is_rebuilt(agent, monkeypatch):
+    async def confirm(revision, *groups, seconds=30):
+        agent.bus.call.side_effect = lambda call, *_, **__: Denials(revision, str(revision), groups)
+        return (await agent.gateways._await_denials(AwaitDenials(revision, seconds))).obstacle
+
+    def set_node(revision, **fields):
+        agent.nodes.sequence.return_value = revision
+        agent.nodes.rows.return_value = {"m": Node("m", "", pod_cidrs=("127.0.0.0/24",), **fields)}
+
+    denials = agent.gateways._gateways[GATEWAY]._denials
+    monkeypatch.setattr(denials, "_load_addresses", AsyncMock())
+    denials.clients.put_pod(PodKey(400, "m", 1), PodAddresses("127.0.0.1"))
+    set_node(7)
+    assert (await confirm(8, DenialGroup((400,), ("shop/web:80:tcp",))), await status_of("/app")) == ("", 403)
+    assert "still loading" in await confirm(REVISIONS + 1, seconds=1)  # the nodes are of the old history
+    assert await status_of("/app") == 403
+    set_node(REVISIONS + 1, is_absent=True)
+    assert (await confirm(REVISIONS + 2), await status_of("/app")) == ("", 403)
+    set_node(REVISIONS + 3)
+    assert await confirm(REVISIONS + 3) == ""
+    await wait_until(lambda: is_allowed("/app"))
+
+
+async def is_allowed(path):
+    return await status_of(path) == 200
 
 
 async def test_agent_forgets_a_gateway_with_its_last_replica(agent):

@@ -13,7 +13,7 @@ from cilia.bus import Bus
 from cilia.concurrency.backoff import Backoff
 from cilia.concurrency.notify import Wakeup
 from cilia.contracts.gateway_denials import POLICY_GATEWAY_DENIALS, DenialGroup, FetchDenials
-from cilia.contracts.ids import Identity, NodeName, Revision
+from cilia.contracts.ids import Identity, NodeName, Revision, history_of
 from cilia.contracts.tables import ADDRESSES, PodAddresses, PodKey
 from cilia.errors import Failure, Unavailable
 from cilia.net.gateway_link import DeniedBackends, EntryKey, EntryKind
@@ -87,6 +87,7 @@ class DenialCache:
     Attributes:
         revision: ``clients`` has the denials of this revision; 0 until the first response.
         covered: The backends to which that applies.
+        history: The latest history of etcd from which ``clients`` has anything.
         problem: Why the latest call failed.
     """
 
@@ -95,6 +96,7 @@ class DenialCache:
         self.revision = Revision(0)
         self.covered: frozenset[str] = frozenset()
         self.problem = ""
+        self.history = 0
         self._bus, self._node, self._gateway, self._changed = bus, node, gateway, changed
         self._table = TableSubscriber(bus, ADDRESSES)
         self._backends: frozenset[str] | None = None
@@ -149,6 +151,7 @@ class DenialCache:
             self.clients.put_groups(response.groups)
             for shard in set(self._table.shards) - shards:
                 self._table.drop_shard(shard)
+        self.history = max(self.history, history_of(response.revision))
         self.revision, self.covered, self._digest = response.revision, backends, response.digest
 
     async def _load_addresses(self, shards: Collection[str]) -> None:
@@ -173,6 +176,7 @@ class DenialCache:
 
     def _put_changes(self, changes: Iterable[Change[PodKey, PodAddresses]]) -> None:
         for change in changes:
+            self.history = max(self.history, history_of(change.sequence))
             for key in change.removes:
                 self._departed.setdefault(key, time.monotonic() + LEAVE_SECONDS)
                 self._has_departed.set()

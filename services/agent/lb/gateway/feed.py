@@ -37,7 +37,7 @@ class Feed:
 
     Attributes:
         sequence: Sequence of the parts in ``entries``; 0 until they are complete.
-        lacks_denials: ``entries`` has no denials yet, because the policy component is away.
+        lacks_denials, absent_networks: See ``Update``. A change of them needs a full update.
         unknown: Entries without a current value, and since when.
         secrets: Names of the secrets that the parts use.
         deadline: Time at which :meth:`advance` must run again.
@@ -47,6 +47,7 @@ class Feed:
         self.entries: dict[EntryKey, bytes] = {(EntryKind.LOG, ""): msgspec.msgpack.encode(log)}
         self.sequence = 0
         self.lacks_denials = False
+        self.absent_networks: tuple[str, ...] = ()
         self.unknown: dict[EntryKey, float] = {}
         self.secrets: set[str] = set()
         self.deadline: float | None = None

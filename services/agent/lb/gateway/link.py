@@ -40,7 +40,7 @@ class ReplicaLink:
         self.changed, self.readiness_changed = Signal[[]](), Signal[[]]()
         self._feed, self._on_requests = feed, on_requests
         self._unsent: set[EntryKey] | None = None  # None means all
-        self._lacked_denials = False
+        self._gaps = feed.lacks_denials, feed.absent_networks
         self._wakeup = Wakeup()
         self._number = time.time_ns()  # differs from the numbers of the previous agent
         self._progressed_at = time.monotonic()
@@ -140,9 +140,8 @@ class ReplicaLink:
             self._progressed_at = time.monotonic()
         self._number += 1
         feed, keys, self._unsent = self._feed, self._unsent, set()
-        if self._lacked_denials and not feed.lacks_denials:
-            keys = None
-        self._lacked_denials = feed.lacks_denials
+        if self._gaps != (gaps := (feed.lacks_denials, feed.absent_networks)):
+            self._gaps, keys = gaps, None
         return Update(
             number=self._number,
             sequence=feed.sequence,
@@ -150,6 +149,7 @@ class ReplicaLink:
             is_full=keys is None,
             unknown=tuple(key for key in feed.unknown if key not in feed.entries),
             lacks_denials=feed.lacks_denials,
+            absent_networks=feed.absent_networks,
         )
 
     async def _receive(self, reader: asyncio.StreamReader) -> None:

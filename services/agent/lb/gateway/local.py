@@ -11,12 +11,13 @@ import msgspec
 
 from cilia.bus import Bus
 from cilia.concurrency.notify import Broadcast, Wakeup, finishes_within
-from cilia.concurrency.time_slice import run_sliced
+from cilia.concurrency.time_slice import Steps, run_sliced
 from cilia.contracts.agent import AwaitAddresses, AwaitSecrets
 from cilia.contracts.gateway_denials import AwaitDenials
 from cilia.contracts.gateways import AwaitGateway, GatewayKey, GatewayPart, GatewayReplicas, gateway_shard
-from cilia.contracts.ids import EndpointId
+from cilia.contracts.ids import EndpointId, NodeName, history_of
 from cilia.contracts.layer7 import SecretRef
+from cilia.contracts.tables import ONE_SHARD, Node
 from cilia.errors import Unavailable
 from cilia.net.gateway_link import EntryKey, EntryKind, Requests, Target, split_backends_name
 from cilia.proxy.files import LogSettings
@@ -43,6 +44,7 @@ class Sources(NamedTuple):
     bus: Bus
     table: TableSubscriber[GatewayKey, GatewayPart]
     balancer: BalancerSubsystem
+    nodes: TableSubscriber[NodeName, Node]
     on_requests: Callable[[str, Requests], None]
     on_readiness: Callable[[], None]
 
@@ -60,14 +62,15 @@ class LocalGateway:
         self._feed.lacks_denials = True
         self._secrets = SecretCache(sources.bus, sources.config.node, {}, self._on_secrets, gateway=name)
         self._wanted_secrets: set[str] = set()
+        self._unchecked: set[str] = set()
+        """The Services whose new backends wait for the denials."""
         self._changed_at: dict[str, int] = {}
-        """The revision of each Service whose new backends wait for the denials."""
+        """The revision for which each of those Services waits."""
         self._touched = set(sources.table.rows(self.shard))
         self._tasks: dict[EndpointId, asyncio.Task[None]] = {}
         self._families: set[int] = set()
         self._wakeup, self._progressed = Wakeup(), Broadcast()
         self._denials = DenialCache(sources.bus, sources.config.node, name, self._wakeup.set)
-        self._awaits_denials = False
         self._begun_rounds = self._settled_round = 0
 
     def set_replicas(self, pods: Sequence[Pod], group: asyncio.TaskGroup) -> None:
@@ -152,7 +155,10 @@ class LocalGateway:
             await self._confirm_denials(pod.revision)
 
     async def _confirm_denials(self, revision: int) -> None:
-        await self._wait_while_serving(lambda: self._denials.require(revision) and not self._denials.clients.changes)
+        denials, feed = self._denials, self._feed
+        await self._wait_while_serving(
+            lambda: denials.require(revision) and not (denials.clients.changes or feed.lacks_denials)
+        )
         numbers = {link: link.probe() for link in self.links.values()}
         await self._progressed.wait_until(
             lambda: all(link.is_down or link.serves(numbers.get(link, 0)) for link in self.links.values())
@@ -184,7 +190,8 @@ class LocalGateway:
                 await balancer.wait_tables()  # before that, a Service would seem to be deleted
                 while True:
                     await self._advance()
-                    await self._wakeup.wait(self._feed.deadline and self._feed.deadline - time.monotonic())
+                    seconds = self._feed.deadline and self._feed.deadline - time.monotonic()
+                    await self._wakeup.wait(CATCH_UP_SECONDS if self._lacks_nodes else seconds)
         finally:
             balancer.directory.service_changed.unsubscribe(self._on_service)
             for task in self._tasks.values():
@@ -192,6 +199,10 @@ class LocalGateway:
             self.links.clear()  # no replica is left to wait for
             self._secrets.set_wanted(())
             self._progressed.notify()
+
+    @property
+    def _lacks_nodes(self) -> bool:
+        return self._feed.lacks_denials and self._denials.revision > 0
 
     async def _advance(self) -> None:
         self._begun_rounds += 1
@@ -209,17 +220,37 @@ class LocalGateway:
         if (wanted := self._feed.secrets if self._feed.exists else set()) != self._wanted_secrets:
             self._wanted_secrets = set(wanted)
             self._secrets.set_wanted(SecretRef(*name.partition("/")[::2]) for name in self._wanted_secrets)
-        if self._denials.problem or not self._awaits_denials:
+        if self._denials.problem or not self._unchecked:
             self._settled_round = self._begun_rounds
         self._progressed.notify()
 
     async def _advance_feed(self) -> None:
-        feed, has_denials, self._awaits_denials = self._feed, self._denials.revision > 0, False
-        await run_sliced(feed.advance(time.monotonic(), self._denials.clients.changes))
-        if has_denials and feed.lacks_denials:
-            feed.lacks_denials = False
+        feed, had_denials = self._feed, self._denials.revision > 0
+        self._changed_at = {name: at for name, at in self._changed_at.items() if name in self._unchecked}
+        while self._unchecked:
+            feed.touch_service(self._unchecked.pop())
+        before = feed.lacks_denials, feed.absent_networks
+
+        def advance() -> Steps[None]:
+            yield from feed.advance(time.monotonic(), self._denials.clients.changes)
+            self._find_gaps(had_denials)  # before a link can send the changes
+
+        await run_sliced(advance())
+        if before != (feed.lacks_denials, feed.absent_networks):
             feed.changed.emit(())
         self._denials.set_backends(feed.backends)
+
+    def _find_gaps(self, has_denials: bool) -> None:
+        """Tell the replicas which denials to keep. A rebuilt etcd lacks absent nodes' pods."""
+        feed, denials, nodes = self._feed, self._denials, self._sources.nodes
+        feed.lacks_denials = not has_denials
+        if denials.history:
+            sequence, rows = nodes.sequence(ONE_SHARD), nodes.rows(ONE_SHARD).values()
+            feed.lacks_denials |= history_of(sequence) < denials.history
+            absent = {cidr for row in rows if row.is_absent for cidr in row.pod_cidrs}
+            if not (absent.issuperset(feed.absent_networks) or denials.require(sequence)):
+                absent.update(feed.absent_networks)
+            feed.absent_networks = tuple(sorted(absent))
 
     def _look_up(self, key: EntryKey) -> object:
         if key[0] == EntryKind.SECRET:
@@ -232,24 +263,25 @@ class LocalGateway:
             raise NotKnown
         view = directory.views.get(service)
         targets = select_targets(view, port, is_udp=is_udp, here=here, families=self._families) if view else None
-        if targets and not self._are_checked(key, service, targets):
-            self._awaits_denials = True
-            raise NotKnown
-        self._changed_at.pop(service, None)
-        return targets
+        # Without any denials in the agent, the replica refuses a Service that is new to it.
+        return self._omit_unchecked(key, service, targets) if targets and self._denials.revision else targets
 
-    def _are_checked(self, key: EntryKey, service: str, targets: Sequence[Target]) -> bool:
-        """Return True if Envoy may get backends, because the denials are no older than they are.
+    def _omit_unchecked(self, key: EntryKey, service: str, targets: list[Target]) -> list[Target]:
+        """Leave out new backends until the denials are no older than they are.
 
         Without the policy component, only a Service that is new to the gateway has to wait.
         """
-        if not self._denials.revision:
-            return True  # the replica refuses a Service that is new to it
-        old = _decode_targets(self._feed.entries[key]) if key in self._feed.entries else ()
-        if {(each.address, each.port) for each in targets} <= {(each.address, each.port) for each in old}:
-            return True
+        denials, sent = self._denials, self._feed.entries.get(key)
+        old = {(each.address, each.port) for each in _decode_targets(sent)} if sent else set()
+        if len(checked := [each for each in targets if (each.address, each.port) in old]) == len(targets):
+            return targets
         revision = self._changed_at.setdefault(service, self._sources.balancer.sequence_of(service))
-        return (self._denials.require(revision) or bool(self._denials.problem)) and key[1] in self._denials.covered
+        if (denials.require(revision) or denials.problem) and key[1] in denials.covered:
+            return targets
+        self._unchecked.add(service)
+        if not sent:
+            raise NotKnown
+        return checked
 
     def _on_service(self, name: str, *_views: object) -> None:
         if self._feed.touch_service(name):

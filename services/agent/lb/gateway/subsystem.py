@@ -7,7 +7,6 @@ import asyncio
 from collections.abc import Iterable
 from typing import TYPE_CHECKING
 
-from cilia.bus import Bus
 from cilia.concurrency.notify import Signal, Wakeup
 from cilia.contracts.agent import AwaitAddresses, AwaitSecrets
 from cilia.contracts.gateway_denials import AGENT_DENIALS_WAIT, AwaitDenials, DenialsEnforced
@@ -20,6 +19,7 @@ from cilia.table.subscriber import TableSubscriber
 from services.agent.config import Config
 from services.agent.lb.balancer.subsystem import BalancerSubsystem
 from services.agent.monitoring.flows.http.subsystem import HttpFlowSubsystem
+from services.agent.network.node.subsystem import NodeSubsystem
 from services.agent.pods.endpoint.store import Endpoints, Pod
 from services.agent.subsystem import Subsystem
 
@@ -38,10 +38,16 @@ class GatewaySubsystem(Subsystem):
     """
 
     def __init__(
-        self, config: Config, bus: Bus, pods: Endpoints, balancer: BalancerSubsystem, flows: HttpFlowSubsystem
+        self,
+        config: Config,
+        node: NodeSubsystem,
+        pods: Endpoints,
+        balancer: BalancerSubsystem,
+        flows: HttpFlowSubsystem,
     ) -> None:
+        self._nodes = node.tables.nodes
         self.changed = Signal[[]]()
-        self._config, self._bus, self._pods, self._balancer, self._flows = config, bus, pods, balancer, flows
+        self._config, self._bus, self._pods, self._balancer, self._flows = config, node.bus, pods, balancer, flows
         self._gateways: dict[str, LocalGateway] = {}
         self._tasks: dict[str, asyncio.Task[None]] = {}
         self._wakeup = Wakeup()
@@ -98,7 +104,7 @@ class GatewaySubsystem(Subsystem):
         from services.agent.lb.gateway.local import LocalGateway, Sources
 
         table, flows = TableSubscriber(self._bus, GATEWAYS), self._flows.gateway_flows()
-        sources = Sources(self._config, self._bus, table, self._balancer, flows.add, self.changed.emit)
+        sources = Sources(self._config, self._bus, table, self._balancer, self._nodes, flows.add, self.changed.emit)
         async with asyncio.TaskGroup() as group:
             for loop in (table.run(), flows.run(), self._watch_table(sources)):
                 group.create_task(loop)
