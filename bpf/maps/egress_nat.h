@@ -19,7 +19,15 @@ struct egress_exit {
 	__u32 ifindex;          /* an uplink */
 	__u8 is_bound;          /* prefer the routes through that uplink */
 	__u8 is_ready;          /* it has carrier, and the peers' mappings have been fetched */
-	__u8 pad[2];
+	__u8 has_ipsec;         /* cilia_egress_ipsec has entries for the address */
+	__u8 pad[1];
+};
+
+/* Packets that an outbound IPsec policy of the host covers. */
+struct egress_ipsec_key {
+	__u32 prefixlen; /* 128 for the source, plus those of the destination */
+	struct address source;
+	struct address destination;
 };
 
 /* A gateway group that this node serves. */

@@ -253,6 +253,7 @@ class EgressExitOffset(IntEnum):
     IFINDEX = 16
     IS_BOUND = 20
     IS_READY = 21
+    HAS_IPSEC = 22
 
 
 class EgressHeaderOffset(IntEnum):
@@ -261,6 +262,14 @@ class EgressHeaderOffset(IntEnum):
     MAGIC = 0
     KIND = 4
     GROUP = 8
+
+
+class EgressIpsecKeyOffset(IntEnum):
+    """Members of ``struct egress_ipsec_key``."""
+
+    PREFIXLEN = 0
+    SOURCE = 4
+    DESTINATION = 20
 
 
 class EgressMappingOffset(IntEnum):

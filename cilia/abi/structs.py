@@ -1752,7 +1752,7 @@ class EgressClaim(NamedTuple):
 EGRESS_CLAIM: Final = Codec("struct egress_claim", 12, EgressClaim.pack, EgressClaim.unpack)
 
 
-EGRESS_EXIT_FORMAT = Struct("=16sIBB2x")
+EGRESS_EXIT_FORMAT = Struct("=16sIBBB1x")
 
 
 class EgressExit(NamedTuple):
@@ -1762,14 +1762,17 @@ class EgressExit(NamedTuple):
     ifindex: int  # __u32
     is_bound: int  # __u8
     is_ready: int  # __u8
+    has_ipsec: int  # __u8
 
     def pack(self) -> bytes:
-        return EGRESS_EXIT_FORMAT.pack(exact(self.address, 16), self.ifindex, self.is_bound, self.is_ready)
+        return EGRESS_EXIT_FORMAT.pack(
+            exact(self.address, 16), self.ifindex, self.is_bound, self.is_ready, self.has_ipsec
+        )
 
     @classmethod
     def of(cls, v: tuple[Any, ...]) -> Self:
         """Build from the values of the flat format."""
-        return tuple.__new__(cls, [v[0], v[1], v[2], v[3]])
+        return tuple.__new__(cls, [v[0], v[1], v[2], v[3], v[4]])
 
     @classmethod
     def unpack(cls, data: Buffer) -> Self:
@@ -1811,6 +1814,36 @@ class EgressHeader(NamedTuple):
 
 
 EGRESS_HEADER: Final = Codec("struct egress_header", 12, EgressHeader.pack, EgressHeader.unpack)
+
+
+EGRESS_IPSEC_KEY_FORMAT = Struct("=I16s16s")
+
+
+class EgressIpsecKey(NamedTuple):
+    """``struct egress_ipsec_key``, 36 bytes."""
+
+    prefixlen: int  # __u32
+    source: bytes  # struct address
+    destination: bytes  # struct address
+
+    def pack(self) -> bytes:
+        return EGRESS_IPSEC_KEY_FORMAT.pack(self.prefixlen, exact(self.source, 16), exact(self.destination, 16))
+
+    @classmethod
+    def of(cls, v: tuple[Any, ...]) -> Self:
+        """Build from the values of the flat format."""
+        return tuple.__new__(cls, [v[0], v[1], v[2]])
+
+    @classmethod
+    def unpack(cls, data: Buffer) -> Self:
+        return cls.of(EGRESS_IPSEC_KEY_FORMAT.unpack(data))
+
+    @classmethod
+    def unpack_each(cls, data: Buffer) -> Iterator[Self]:
+        return map(cls.of, EGRESS_IPSEC_KEY_FORMAT.iter_unpack(data))
+
+
+EGRESS_IPSEC_KEY: Final = Codec("struct egress_ipsec_key", 36, EgressIpsecKey.pack, EgressIpsecKey.unpack)
 
 
 EGRESS_MAPPING_FORMAT = Struct("=16sIIIIIHBB")
@@ -1859,7 +1892,7 @@ class EgressMapping(NamedTuple):
 EGRESS_MAPPING: Final = Codec("struct egress_mapping", 40, EgressMapping.pack, EgressMapping.unpack)
 
 
-EGRESS_NAT_GROUP_FORMAT = Struct("=16sIBB2x16sIBB2x28sHHHH")
+EGRESS_NAT_GROUP_FORMAT = Struct("=16sIBBB1x16sIBBB1x28sHHHH")
 
 
 class EgressNatGroup(NamedTuple):
@@ -1879,10 +1912,12 @@ class EgressNatGroup(NamedTuple):
             self.ipv4.ifindex,
             self.ipv4.is_bound,
             self.ipv4.is_ready,
+            self.ipv4.has_ipsec,
             exact(self.ipv6.address, 16),
             self.ipv6.ifindex,
             self.ipv6.is_bound,
             self.ipv6.is_ready,
+            self.ipv6.has_ipsec,
             exact(self.peers, 28),
             self.first_port,
             self.ports,
@@ -1896,13 +1931,13 @@ class EgressNatGroup(NamedTuple):
         return tuple.__new__(
             cls,
             [
-                tuple.__new__(EgressExit, [v[0], v[1], v[2], v[3]]),
-                tuple.__new__(EgressExit, [v[4], v[5], v[6], v[7]]),
-                v[8],
-                v[9],
+                tuple.__new__(EgressExit, [v[0], v[1], v[2], v[3], v[4]]),
+                tuple.__new__(EgressExit, [v[5], v[6], v[7], v[8], v[9]]),
                 v[10],
                 v[11],
                 v[12],
+                v[13],
+                v[14],
             ],
         )
 

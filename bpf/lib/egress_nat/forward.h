@@ -83,6 +83,18 @@ __noinline int admit_client(struct egress_nat_context *nat)
 	return check_node_share(node);
 }
 
+/* Return true if the host's IPsec policies cover the packets from a mapping's address. */
+__noinline bool needs_ipsec(const struct nat_key *reply)
+{
+	struct egress_ipsec_key key = {.prefixlen = 2 * 8 * sizeof(struct address)};
+
+	if (!reply)
+		return true;
+	key.source = reply->local;
+	key.destination = reply->remote;
+	return bpf_map_lookup_elem(&cilia_egress_ipsec, &key);
+}
+
 /* Find the route from the egress address to the server, for a packet of `bytes`; returns 0 or a
  * verdict. Replies are translated only on uplinks with Ethernet headers. */
 __noinline int route_to_server(struct __sk_buff *ctx, struct egress_nat_context *nat, __u32 bytes)
@@ -95,6 +107,8 @@ __noinline int route_to_server(struct __sk_buff *ctx, struct egress_nat_context 
 		return -DROP_INVALID_PACKET;
 	route = &nat->route;
 	reply = &nat->record.reply;
+	if (unlikely(nat->exit.has_ipsec) && needs_ipsec(reply))
+		return -DROP_NO_EGRESS_IP;
 	copy_address(&route->source, &reply->local);
 	copy_address(&route->destination, &reply->remote);
 	route->source_port = reply->local_port;
@@ -264,6 +278,7 @@ __noinline int respond_to_server(struct __sk_buff *ctx, struct egress_nat_contex
 		return TC_ACT_SHOT;
 	nat->exit.ifindex = ctx->ifindex;
 	nat->exit.is_bound = true;
+	nat->exit.has_ipsec = true; /* a reply does not load its group's exit */
 	if (route_to_server(ctx, nat, 1) || !write_gateway_error(ctx, nat, overlay_mtu))
 		return TC_ACT_SHOT;
 	return send_to_server(ctx, nat);

@@ -29,6 +29,16 @@ struct {
 	__type(value, __u32);
 } cilia_egress_exits SEC(".maps");
 
+/* The gateway's packets bypass the host's IPsec, so these must not leave. The value is unused.
+ * Writer: the agent. */
+struct {
+	__uint(type, BPF_MAP_TYPE_LPM_TRIE);
+	__uint(max_entries, 1 << 20);
+	__uint(map_flags, BPF_F_NO_PREALLOC);
+	__type(key, struct egress_ipsec_key);
+	__type(value, __u32);
+} cilia_egress_ipsec SEC(".maps");
+
 /* Writer: the agent. */
 struct {
 	__uint(type, BPF_MAP_TYPE_ARRAY);

@@ -10,7 +10,7 @@ from scapy.layers.l2 import Ether
 from cilia.abi import maps
 from cilia.abi.enums import DeviceRole, DropReason, EgressFrame, EgressWire, Hook, HostAddressKind, Identity
 from cilia.abi.structs import Device, EgressHeader, EgressProbe, HostAddressKey, IpcacheEntry
-from cilia.contracts.egress import GatewayGroup, GatewayNode
+from cilia.contracts.egress import EgressPolicy, GatewayGroup, GatewayNode
 from cilia.datapath.features import missing_features
 from laboratory.datapath import rig
 from laboratory.datapath.namespace import Namespace
@@ -21,8 +21,10 @@ from services.agent.datapath.conntrack.settings import TimeoutConfig
 from services.agent.datapath.loader.devices import VXLAN, NodeDevices
 from services.agent.datapath.loader.egress_hooks import EgressHooks
 from services.agent.datapath.loader.settings import MapSizes
+from services.agent.datapath.netlink.xfrm import read_outbound_selectors
 from services.agent.egress.gateway.desired import plan_group
 from services.agent.egress.gateway.host import read_host
+from services.agent.egress.gateway.ipsec import respect_ipsec
 from services.agent.egress.gateway.maps import GatewayMaps
 from tests.bpf.host.machine import SECONDS, configure, open_socket
 
@@ -119,12 +121,14 @@ class Gateway:
 
     def plan(self, *groups: GatewayGroup, ports: tuple[int, ...] = ()) -> dict:
         with self.namespace.inside():
-            host = read_host(self.devices)
-        return {each.id: plan_group(each, host, node=self.name, families=(4,), ports=ports) for each in groups}
+            host, selectors = read_host(self.devices), read_outbound_selectors()
+        plans = {each.id: plan_group(each, host, node=self.name, families=(4,), ports=ports) for each in groups}
+        return {number: respect_ipsec(plan, EgressPolicy("partner"), selectors) for number, plan in plans.items()}
 
     def serve(self, *groups: GatewayGroup, ports: tuple[int, ...] = ()) -> None:
         plans = self.plan(*groups, ports=ports)
-        self.maps.set_groups({number: plan.entry for number, plan in plans.items()}, {FLOATING.id})
+        covered = (each for plan in plans.values() for each in plan.covered)
+        self.maps.set_groups({number: plan.entry for number, plan in plans.items()}, {FLOATING.id}, covered)
 
     def reset(self) -> None:
         self.serve()

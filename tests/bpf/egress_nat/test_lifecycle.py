@@ -58,7 +58,8 @@ def test_gateway_program_moves_before_a_main_program_that_was_attached_again(pri
 
 class FakeKernel:
     def __init__(self, gateway):
-        self._gateway, self.links, self.host = gateway, self, SimpleNamespace(updated=Signal())
+        self._gateway, self.links = gateway, self
+        self.host = SimpleNamespace(updated=Signal(), ipsec_changed=Signal())
         self.egress_hooks, self.devices = gateway.hooks, gateway.devices
 
     async def run(self, function, *arguments):

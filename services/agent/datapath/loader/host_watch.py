@@ -44,6 +44,7 @@ class HostWatch:
         gateways: Addresses that ``cilia_host`` must keep.
         updated: Emitted after each update. The kernel may have deleted routes meanwhile, even if
             the devices look the same.
+        ipsec_changed: Emitted as soon as the kernel reports a change of its IPsec policies.
     """
 
     def __init__(
@@ -51,7 +52,7 @@ class HostWatch:
     ) -> None:
         self.devices = devices
         self.gateways: Sequence[str] = ()
-        self.updated = Signal[[]]()
+        self.updated, self.ipsec_changed = Signal[[]](), Signal[[]]()
         self._config, self._blocks, self._programs, self._links = config, blocks, programs, links
         self._wakeup = Wakeup()
         self._has_changed = False
@@ -105,10 +106,14 @@ class HostWatch:
         """Note changes of IPsec policies, until cancelled."""
         try:
             with Monitor(XFRMGRP_POLICY, protocol=NETLINK_XFRM) as notifications:
-                await notifications.watch(self._wakeup.set)
+                await notifications.watch(self._record_ipsec_change)
         except OSError as error:
             log.info("failed to watch IPsec policies, will poll them instead (setting 'drift_seconds'): %s", error)
         await asyncio.Event().wait()
+
+    def _record_ipsec_change(self) -> None:
+        self.ipsec_changed.emit()
+        self._wakeup.set()
 
     def _record_change(self) -> None:
         self._has_changed = True

@@ -11,9 +11,10 @@ from cilia.abi.structs import EgressExit, EgressNatGroup
 from cilia.contracts.egress import GatewayGroup
 from services.agent.base.address import parse_packed
 from services.agent.datapath.loader.nat_ports import FIRST_PORT, LAST_PORT
+from services.agent.datapath.netlink.xfrm import IpsecSelector
 from services.agent.egress.gateway.host import Host
 
-NO_EXIT: Final = EgressExit(bytes(16), 0, 0, 0)
+NO_EXIT: Final = EgressExit(bytes(16), 0, 0, 0, 0)
 _ADDRESS_BYTES: Final = {4: 4, 6: 16}
 
 
@@ -26,6 +27,8 @@ class GroupPlan:
     peers: tuple[str, ...]
     """Addresses of the other nodes that use the same egress addresses."""
     problem: str
+    covered: tuple[IpsecSelector, ...] = ()
+    """The packets from the egress addresses that the host's IPsec policies cover."""
 
 
 def is_ready(entry: EgressNatGroup) -> bool:
@@ -75,7 +78,7 @@ def _plan_exit(group: GatewayGroup, host: Host, version: int) -> tuple[EgressExi
         return NO_EXIT, f"{address} would leave through {host.names.get(device)}, which is not an Ethernet uplink"
     needed = (device, host.main_uplink) if group.is_floating else (device,)  # copies use the tunnel
     down = [each for each in needed if not host.carriers.get(each, True)]
-    found = EgressExit(parse_packed(address), device, device != default or bool(group.interface), not down)
+    found = EgressExit(parse_packed(address), device, device != default or bool(group.interface), not down, 0)
     return found, f"{host.names.get(down[0])} has no carrier" if down else ""
 
 

@@ -1,7 +1,7 @@
 """Access to the maps of bpf/lib/egress_nat/maps.h. Mappings are changed only through programs."""
 
 import os
-from collections.abc import Collection, Iterator, Mapping
+from collections.abc import Collection, Iterable, Iterator, Mapping
 from socket import IPPROTO_TCP, IPPROTO_UDP
 from typing import Final
 
@@ -9,17 +9,19 @@ from cilia.abi import codec, structs
 from cilia.abi.codec import K, MapLayout, V
 from cilia.abi.enums import EgressNatLimit
 from cilia.abi.kinds import MapKind
-from cilia.abi.structs import EgressMapping, EgressNatGroup, EgressNatLimits, HostAddressKey, NatKey
+from cilia.abi.structs import EgressIpsecKey, EgressMapping, EgressNatGroup, EgressNatLimits, HostAddressKey, NatKey
 from cilia.contracts.egress import PortExhaustion
 from cilia.datapath.maps import Map
 from cilia.datapath.objects import LoadedObject
 from cilia.datapath.programs import Program
-from services.agent.base.address import ip_text, unpack_ip
+from services.agent.base.address import HOST_BITS, ip_text, pack_ip, parse_packed, prefix, unpack_ip
 from services.agent.datapath.conntrack.settings import TimeoutConfig
 from services.agent.datapath.loader.egress_hooks import PORTS_MAP
+from services.agent.datapath.netlink.xfrm import IpsecSelector
 
 SERVED: Final = MapLayout("cilia_egress_served", MapKind.HASH, codec.U32, structs.EGRESS_NAT_GROUP, 2048)
 EXITS: Final = MapLayout("cilia_egress_exits", MapKind.HASH, structs.HOST_ADDRESS_KEY, codec.U32, 4096)
+IPSEC: Final = MapLayout("cilia_egress_ipsec", MapKind.LPM_TRIE, structs.EGRESS_IPSEC_KEY, codec.U32, 1 << 20)
 CLAIMS: Final = MapLayout("cilia_egress_claims", MapKind.HASH, structs.HOST_ADDRESS_KEY, structs.EGRESS_CLAIM, 4096)
 LIMITS: Final = MapLayout("cilia_egress_limits", MapKind.ARRAY, codec.U32, structs.EGRESS_NAT_LIMITS, 1)
 PORTS: Final = MapLayout(PORTS_MAP, MapKind.HASH, structs.NAT_KEY, structs.EGRESS_MAPPING, 65536)
@@ -40,7 +42,7 @@ class GatewayMaps:
 
     def __init__(self, objects: LoadedObject) -> None:
         self.served, self.ports, self.claims = objects.map(SERVED), objects.map(PORTS), objects.map(CLAIMS)
-        self._exits, self._limits = objects.map(EXITS), objects.map(LIMITS)
+        self._exits, self._limits, self._ipsec = objects.map(EXITS), objects.map(LIMITS), objects.map(IPSEC)
         self._usage, self._shortages = objects.map(USAGE), objects.map(SHORTAGES)
         self._sweep, self._adopt = (
             Program(os.dup(objects.program(name).fileno()), name) for name in ("egress_sweep", "egress_adopt")
@@ -50,6 +52,7 @@ class GatewayMaps:
         """Close the maps and programs."""
         for each in (self.served, self.ports, self.claims, self._exits, self._limits, self._usage, self._shortages):
             each.close()
+        self._ipsec.close()
         self._sweep.close()
         self._adopt.close()
 
@@ -68,8 +71,16 @@ class GatewayMaps:
         seconds["tcp_ample_seconds"] = max(timeouts.tcp_ample_seconds, timeouts.tcp_seconds)
         self._limits.update(0, EgressNatLimits(**seconds, mappings=self.ports.info.max_entries))
 
-    def set_groups(self, groups: Mapping[int, EgressNatGroup], floating: Collection[int]) -> None:
-        """Replace the groups. Their addresses go first, so that the first reply is translated."""
+    def set_groups(
+        self, groups: Mapping[int, EgressNatGroup], floating: Collection[int], covered: Iterable[IpsecSelector] = ()
+    ) -> None:
+        """Replace the groups. Their addresses go first, so that the first reply is translated.
+
+        Args:
+            covered: The packets that must not leave. Each source is a single address.
+        """
+        keys, present = {*map(_ipsec_key, covered)}, {*self._ipsec.keys()}
+        self._ipsec.update_many((key, 0) for key in keys - present)
         exits = {
             HostAddressKey(each.address): number if number in floating else 0
             for number, group in groups.items()
@@ -78,6 +89,7 @@ class GatewayMaps:
         }
         _replace_entries(self._exits, exits)
         _replace_entries(self.served, groups)
+        self._ipsec.delete_many(present - keys)  # last, because the previous groups needed them
 
     def sweep(self) -> Iterator[None]:
         """Remove the mappings that have timed out or lost their address, in short steps."""
@@ -118,6 +130,11 @@ class GatewayMaps:
                 report = PortExhaustion(ip_text(unpack_ip(key.local)), _describe_destination(key), shortage.drops)
                 found[shortage.group] = (*found.get(shortage.group, ()), report)[:MAX_SHORTAGES]
         return found
+
+
+def _ipsec_key(selector: IpsecSelector) -> EgressIpsecKey:
+    source, destination = parse_packed(str(selector.source.network_address)), prefix(str(selector.destination))
+    return EgressIpsecKey(HOST_BITS + destination.length, source, pack_ip(destination.address))
 
 
 def _describe_destination(key: NatKey) -> str:

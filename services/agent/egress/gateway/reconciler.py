@@ -48,7 +48,8 @@ class GroupReconciler:
         entries = {
             number: withhold(plan.entry) if number in self.filling else plan.entry for number, plan in plans.items()
         }
-        self.maps.set_groups(entries, {number for number, plan in plans.items() if plan.is_floating})
+        covered = (each for plan in plans.values() for each in plan.covered)
+        self.maps.set_groups(entries, {number for number, plan in plans.items() if plan.is_floating}, covered)
         self._entries, self._plans = entries, plans
 
     def describe(self) -> dict[int, ServedGroup]:

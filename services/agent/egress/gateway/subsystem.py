@@ -15,8 +15,10 @@ from services.agent.config import Config
 from services.agent.datapath.conntrack.gc import ConntrackGc
 from services.agent.datapath.kernel import Kernel
 from services.agent.datapath.loader.devices import VXLAN
+from services.agent.datapath.netlink.xfrm import read_outbound_selectors
 from services.agent.egress.gateway.desired import GroupPlan, plan_group
 from services.agent.egress.gateway.host import read_host
+from services.agent.egress.gateway.ipsec import respect_ipsec
 from services.agent.egress.gateway.maps import GatewayMaps
 from services.agent.egress.gateway.peers import TICK_SECONDS, PeerSockets
 from services.agent.egress.gateway.reconciler import GroupReconciler
@@ -28,7 +30,7 @@ from services.agent.subsystem import Subsystem
 log = logging.getLogger(__name__)
 
 CHECK_SECONDS: Final = 5.0
-"""Interval at which a gateway reads its routes, repairs its maps, and retries."""
+"""Interval at which a gateway reads routes and IPsec policies, repairs its maps, and retries."""
 MAX_SWEEP_SECONDS: Final = 600.0
 """Sweeps must renew the reservations in cilia_nat, which last for an hour."""
 CROWDED: Final = 0.5
@@ -65,6 +67,7 @@ class EgressGateway(Subsystem):
         policies.changed.subscribe(self._record_change)
         policies.reporting.subscribe(self._report)
         kernel.host.updated.subscribe(self._wakeup.set)
+        kernel.host.ipsec_changed.subscribe(self._wakeup.set)
 
     @property
     def maps(self) -> GatewayMaps | None:
@@ -162,11 +165,11 @@ class EgressGateway(Subsystem):
 
     def _plan(self, own: list[tuple[GatewayGroup, EgressPolicy]]) -> dict[int, GroupPlan]:
         host, config, plans = read_host(self._kernel.devices), self._config, {}
+        selectors = read_outbound_selectors()
         for group, policy in own:
             used = policy.families.intersection(config.versions)
-            plans[group.id] = plan_group(
-                group, host, node=config.node, families=used, ports=config.egress_gateway_ports
-            )
+            plan = plan_group(group, host, node=config.node, families=used, ports=config.egress_gateway_ports)
+            plans[group.id] = respect_ipsec(plan, policy, selectors)
         return self._routes.apply(plans, {group.id: policy.destinations for group, policy in own})
 
     def _open_groups(self) -> GroupReconciler | None:

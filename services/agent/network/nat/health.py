@@ -22,7 +22,9 @@ _SHORTAGES: Final = {
     DropReason.NAT_NO_PORT: "all NAT ports to a destination are in use",
     DropReason.NAT_NO_ROOM: "the map cilia_nat is full",
     DropReason.NAT_QUOTA: "a pod has reached its quota of NAT mappings",
-    DropReason.NO_EGRESS_IP: "this egress gateway has no route to their destination through an Ethernet uplink",
+    DropReason.NO_EGRESS_IP: (
+        "this egress gateway has no route to their destination through an uplink, or an IPsec policy covers them"
+    ),
 }
 
 

@@ -1,16 +1,18 @@
 """A gateway's choice of address, device and ports."""
 
-from ipaddress import ip_address
+from ipaddress import ip_address, ip_network
 
 import pytest
 
-from cilia.contracts.egress import GatewayGroup, GatewayNode
+from cilia.contracts.egress import EgressPolicy, GatewayGroup, GatewayNode
 from cilia.errors import BadConfig
 from services.agent.base.address import parse_packed
 from services.agent.config import Config
 from services.agent.datapath.netlink.addresses import DeviceAddress
+from services.agent.datapath.netlink.xfrm import IpsecSelector
 from services.agent.egress.gateway.desired import is_ready, plan_group
 from services.agent.egress.gateway.host import Host
+from services.agent.egress.gateway.ipsec import respect_ipsec
 
 NODES = tuple(GatewayNode(f"gw{each}", f"192.0.2.{each}") for each in (1, 2, 3))
 HOST = Host(
@@ -45,7 +47,7 @@ def plan(node="gw1", families=(4,), **fields):
     ],
 )
 def test_group_gets_its_address_and_device(fields, address, device, is_bound):
-    assert plan(**fields).entry.ipv4 == (parse_packed(address), device, is_bound, True)
+    assert plan(**fields).entry.ipv4 == (parse_packed(address), device, is_bound, True, False)
 
 
 def test_default_ipv6_address_is_the_oldest_stable_one():
@@ -68,7 +70,7 @@ def test_group_that_cannot_be_served_names_the_reason(fields, problem):
 def test_other_family_leaves_with_the_address_of_the_device_that_has_the_egress_ip():
     """Cilium does so, and its policies can name only one address."""
     planned = plan(families=(4, 6), egress_ipv4="192.0.2.1")
-    assert (planned.entry.ipv6, planned.problem) == ((parse_packed("2001:db8::2"), 2, False, True), "")
+    assert (planned.entry.ipv6, planned.problem) == ((parse_packed("2001:db8::2"), 2, False, True, False), "")
     assert plan(families=(4, 6), egress_ipv6="2001:db8::1").entry.ipv4.address == parse_packed("192.0.2.1")
     assert not plan(egress_ipv4="192.0.2.1").entry.ipv6.is_ready
 
@@ -84,6 +86,28 @@ def test_other_family_leaves_with_the_address_of_the_device_that_has_the_egress_
 def test_named_ipv4_address_does_not_let_ipv6_leave_with_that_of_another_device(fields, problem):
     planned = plan(families=(4, 6), **fields)
     assert (planned.entry.ipv6.is_ready, planned.problem) == (False, problem)
+
+
+@pytest.mark.parametrize(
+    ("source", "destination", "is_served"),
+    [
+        ("192.0.2.0/24", "10.1.0.0/16", False),
+        ("0.0.0.0/0", "0.0.0.0/0", False),
+        ("192.0.2.1", "10.1.2.3", False),
+        ("192.0.2.1", "10.1.128.0/17", False),
+        ("2001:db8::/64", "fd00:1::/64", False),
+        ("192.0.2.2", "10.1.0.0/16", True),
+        ("192.0.2.1", "10.2.0.0/16", True),
+        ("192.0.2.1", "10.1.200.0/24", True),
+        ("192.0.2.1", "10.1.200.7", True),
+        ("::/0", "fd00:2::/64", True),
+    ],
+)
+def test_group_is_served_unless_ipsec_covers_its_address_and_a_destination(source, destination, is_served):
+    policy = EgressPolicy("partner", destinations=("10.1.0.0/16", "fd00:1::/48"), excluded=("10.1.200.0/24",))
+    selector = IpsecSelector(ip_network(source), ip_network(destination))
+    planned = respect_ipsec(plan(families=(4, 6)), policy, [selector])
+    assert (is_ready(planned.entry), "IPsec" not in planned.problem) == (is_served, is_served)
 
 
 def test_gateways_of_a_floating_address_divide_the_ports():
