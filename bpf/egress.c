@@ -13,6 +13,7 @@
 
 #include "lib/egress_nat/claims.h"
 #include "lib/egress_nat/forward.h"
+#include "lib/emit/l3_device.h"
 #include "lib/parse/parse.h"
 #include "lib/parse/tunnel.h"
 #include "lib/trace/drop.h"
@@ -76,6 +77,8 @@ int egress_overlay(struct __sk_buff *ctx)
 		return TC_ACT_UNSPEC;
 	if (likely(kind == EGRESS_FRAME_DATA))
 		return translate_from_pod(ctx, nat);
+	if (has_l3_devices && kind == EGRESS_FRAME_TRANSLATED)
+		return receive_translated(ctx, nat);
 	if (kind == EGRESS_FRAME_PROBE)
 		return answer_probe(ctx, nat);
 	if (kind == EGRESS_FRAME_SYNC)
@@ -89,7 +92,14 @@ int egress_overlay(struct __sk_buff *ctx)
 	return verdict ? drop(ctx, &nat->packet, NULL, verdict) : TC_ACT_SHOT;
 }
 
-/* Replies to the egress addresses: TC ingress of an uplink that has Ethernet headers. */
+/* Return true if a packet at an uplink is for the tunnels between nodes, or not for this device. */
+static __always_inline bool is_never_reply(struct __sk_buff *ctx, __u32 link_bytes)
+{
+	return is_tunnel_packet(ctx, link_bytes) || ctx->pkt_type != PACKET_HOST ||
+	       is_for_vlan(ctx) || (wireguard_port && is_wireguard_packet(ctx, link_bytes, false));
+}
+
+/* Replies to the egress addresses: TC ingress of an uplink. */
 SEC("tc")
 int egress_uplink(struct __sk_buff *ctx)
 {
@@ -97,15 +107,16 @@ int egress_uplink(struct __sk_buff *ctx)
 	__s64 floating_group;
 	int verdict;
 
-	if (ctx->protocol != bpf_htons(ETH_P_IP)) {
-		verdict = defend_claims(ctx);
-		if (verdict != TC_ACT_UNSPEC)
+	if (is_l3_device(ctx)) {
+		floating_group = is_never_reply(ctx, 0) ? -1 : find_l3_exit(ctx);
+		if (floating_group >= 0 && add_ethernet_header(ctx, HOOK_FROM_UPLINK))
+			return TC_ACT_SHOT;
+	} else {
+		verdict = ctx->protocol == bpf_htons(ETH_P_IP) ? TC_ACT_UNSPEC : defend_claims(ctx);
+		if (verdict != TC_ACT_UNSPEC || is_never_reply(ctx, ETH_HLEN))
 			return verdict;
+		floating_group = find_exit(ctx);
 	}
-	if (is_tunnel_packet(ctx, ETH_HLEN) || ctx->pkt_type != PACKET_HOST || is_for_vlan(ctx) ||
-	    (wireguard_port && is_wireguard_packet(ctx, ETH_HLEN, false)))
-		return TC_ACT_UNSPEC;
-	floating_group = find_exit(ctx);
 	if (floating_group < 0)
 		return TC_ACT_UNSPEC;
 	nat = begin_egress_context(HOOK_FROM_UPLINK);

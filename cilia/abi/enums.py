@@ -206,6 +206,7 @@ class EgressFrame(IntEnum):
     COPY = 5
     SYNC = 6
     REFERRAL = 7
+    TRANSLATED = 8
 
 
 class EgressNatLimit(IntEnum):

@@ -31,6 +31,8 @@ enum egress_frame {
 	EGRESS_FRAME_COPY = 5,   /* between gateways: a NAT mapping */
 	EGRESS_FRAME_SYNC = 6,   /* between the agents of gateways: a page of mappings */
 	EGRESS_FRAME_REFERRAL = 7, /* between gateways: an untranslated reply */
+	/* From a gateway to itself: a packet for the uplink whose index is in `group`. */
+	EGRESS_FRAME_TRANSLATED = 8,
 };
 
 /* The two MAC addresses of a frame. Its EtherType follows. */

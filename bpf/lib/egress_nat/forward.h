@@ -96,7 +96,7 @@ __noinline bool needs_ipsec(const struct nat_key *reply)
 }
 
 /* Find the route from the egress address to the server, for a packet of `bytes`; returns 0 or a
- * verdict. Replies are translated only on uplinks with Ethernet headers. */
+ * verdict. Replies are translated only on uplinks, except Cilia's WireGuard devices. */
 __noinline int route_to_server(struct __sk_buff *ctx, struct egress_nat_context *nat, __u32 bytes)
 {
 	const struct nat_key *reply;
@@ -124,7 +124,29 @@ __noinline int route_to_server(struct __sk_buff *ctx, struct egress_nat_context 
 	if (!has_device(route) || route->role < DEVICE_UPLINK)
 		return -DROP_NO_EGRESS_IP;
 	device = has_l3_devices ? lookup_device(route->fib.ifindex) : NULL;
-	return device && device->is_l3 ? -DROP_NO_EGRESS_IP : 0;
+	return device && device->is_l3 == L3_WIREGUARD ? -DROP_NO_EGRESS_IP : 0;
+}
+
+/* Send a frame to an uplink without Ethernet headers; returns a TC action.
+ *
+ * An xfrm interface would take the frame's tunnel key for its route, and drop the packet. Only a
+ * redirect to an ingress removes the key, so the frame passes egress_overlay once more. */
+__noinline int send_to_l3_device(struct __sk_buff *ctx, __u32 ifindex)
+{
+	int verdict = send_egress_frame(ctx, EGRESS_FRAME_TRANSLATED, ifindex, node_ipv4);
+
+	return verdict < 0 ? TC_ACT_SHOT : verdict;
+}
+
+/* Complete send_to_l3_device(); returns a TC action. The redirect removes the Ethernet header. */
+static __always_inline int receive_translated(struct __sk_buff *ctx,
+					      const struct egress_nat_context *nat)
+{
+	if (nat->packet.tunnel != node_ipv4 || ctx->tc_index != EGRESS_WIRE_LOCAL_INDEX)
+		return TC_ACT_SHOT;
+	ctx->mark = MARK_RELAYED;
+	ctx->tc_index = 0;
+	return bpf_redirect(nat->group, 0);
 }
 
 /* Send a frame along the context's route; returns a TC action. The mark makes to_uplink skip it.
@@ -134,8 +156,11 @@ static __always_inline int send_to_server(struct __sk_buff *ctx,
 					  const struct egress_nat_context *nat)
 {
 	const struct fib_lookup *fib = &nat->route.fib;
+	const struct device *device = has_l3_devices ? lookup_device(fib->ifindex) : NULL;
 	struct bpf_redir_neigh neighbour = {.nh_family = fib->family};
 
+	if (device && device->is_l3)
+		return send_to_l3_device(ctx, fib->ifindex);
 	*(struct address *)neighbour.ipv6_nh = fib->destination;
 	ctx->mark = MARK_RELAYED;
 	ctx->tc_index = 0;
@@ -284,20 +309,21 @@ __noinline int respond_to_server(struct __sk_buff *ctx, struct egress_nat_contex
 	return send_to_server(ctx, nat);
 }
 
-/* Return the entry of cilia_egress_exits for a frame's destination, or -1 if it has none. */
-__noinline __s64 find_exit(struct __sk_buff *ctx)
+/* Return the entry of cilia_egress_exits for a packet's destination, or -1 if it has none.
+ * `link_bytes` is that of is_tunnel_packet(). */
+static __always_inline __s64 lookup_exit(struct __sk_buff *ctx, __u32 link_bytes)
 {
-	const __u32 longest = ETH_HLEN + sizeof(struct ipv6hdr);
+	const __u32 longest = link_bytes + sizeof(struct ipv6hdr);
 	const __u32 *group;
 	struct address address;
 	const void *frame;
 
 	pull(ctx, longest, longest);
 	if (ctx->protocol == bpf_htons(ETH_P_IP)) {
-		frame = frame_bytes(ctx, ETH_HLEN + sizeof(struct iphdr));
+		frame = frame_bytes(ctx, link_bytes + sizeof(struct iphdr));
 		if (!frame)
 			return -1;
-		map_ipv4(&address, ((const struct iphdr *)(frame + ETH_HLEN))->daddr);
+		map_ipv4(&address, ((const struct iphdr *)(frame + link_bytes))->daddr);
 	} else if (ctx->protocol == bpf_htons(ETH_P_IPV6)) {
 		frame = frame_bytes(ctx, longest);
 		if (!frame)
@@ -308,6 +334,16 @@ __noinline __s64 find_exit(struct __sk_buff *ctx)
 	}
 	group = bpf_map_lookup_elem(&cilia_egress_exits, &address);
 	return group ? (__s64)*group : -1;
+}
+
+__noinline __s64 find_exit(struct __sk_buff *ctx)
+{
+	return lookup_exit(ctx, ETH_HLEN);
+}
+
+__noinline __s64 find_l3_exit(struct __sk_buff *ctx)
+{
+	return lookup_exit(ctx, 0);
 }
 
 /* Return true if the node has a use for a packet to a floating address that has no mapping. The

@@ -16,6 +16,7 @@
 #include "lib/base/count.h"
 #include "lib/base/drop_reasons.h"
 #include "lib/lookup/route.h"
+#include "lib/parse/cursor.h"
 #include "maps/device.h"
 
 /* Value of tc_index that marks a packet's second pass through to_uplink. The packet mark is not
@@ -48,6 +49,14 @@ __noinline int add_ethernet_header(struct __sk_buff *ctx, __u32 hook)
 		return 0;
 	count(DROP_INVALID_PACKET, hook, ctx->len);
 	return -1;
+}
+
+/* Return true if egress_uplink has already added the header. No IP packet begins with this byte. */
+static __always_inline bool has_added_header(struct __sk_buff *ctx)
+{
+	const __u8 *first = has_egress_gateway ? frame_bytes(ctx, 1) : NULL;
+
+	return first && *first == gateway_mac[0];
 }
 
 /* Send a frame through the current device without its Ethernet header; returns a TC action. */

@@ -119,14 +119,14 @@ class Gateway:
         assert not self.hooks.error
         return faults
 
-    def plan(self, *groups: GatewayGroup, ports: tuple[int, ...] = ()) -> dict:
+    def plan(self, *groups: GatewayGroup, ports: tuple[int, ...] = (), families: tuple[int, ...] = (4,)) -> dict:
         with self.namespace.inside():
             host, selectors = read_host(self.devices), read_outbound_selectors()
-        plans = {each.id: plan_group(each, host, node=self.name, families=(4,), ports=ports) for each in groups}
+        plans = {each.id: plan_group(each, host, node=self.name, families=families, ports=ports) for each in groups}
         return {number: respect_ipsec(plan, EgressPolicy("partner"), selectors) for number, plan in plans.items()}
 
-    def serve(self, *groups: GatewayGroup, ports: tuple[int, ...] = ()) -> None:
-        plans = self.plan(*groups, ports=ports)
+    def serve(self, *groups: GatewayGroup, ports: tuple[int, ...] = (), families: tuple[int, ...] = (4,)) -> None:
+        plans = self.plan(*groups, ports=ports, families=families)
         covered = (each for plan in plans.values() for each in plan.covered)
         self.maps.set_groups({number: plan.entry for number, plan in plans.items()}, {FLOATING.id}, covered)
 

@@ -40,9 +40,9 @@ PORTS_MAP, CLIENTS_MAP = "cilia_egress_ports", "cilia_egress_clients"
 _MAIN_PROGRAMS: Final = {EGRESS_OVERLAY: FROM_OVERLAY, EGRESS_UPLINK: FROM_UPLINK}
 
 
-def ethernet_uplinks(devices: NodeDevices) -> list[int]:
-    """Return the devices on which a gateway translates replies."""
-    return [each for each in devices.hooked if not (each in devices.entries and devices.entries[each].is_l3)]
+def gateway_uplinks(devices: NodeDevices) -> list[int]:
+    """Return the devices on which a gateway translates replies. Cilia's WireGuard carries none."""
+    return [each for each in devices.hooked if each not in devices.wireguard]
 
 
 class EgressHooks:
@@ -126,7 +126,7 @@ class EgressHooks:
         return objects
 
     def _attach(self, objects: LoadedObject, devices: NodeDevices, *, has_links: bool) -> list[str]:
-        points = [AttachPoint(EGRESS_UPLINK, Side.INGRESS, each) for each in ethernet_uplinks(devices)]
+        points = [AttachPoint(EGRESS_UPLINK, Side.INGRESS, each) for each in gateway_uplinks(devices)]
         points.append(AttachPoint(EGRESS_OVERLAY, Side.INGRESS, devices.vxlan))
         faults = []
         with TrafficControl() as control:

@@ -41,6 +41,7 @@ class Link(NamedTuple):
     master: int = 0
     """Index of the bond, bridge or VRF that the device belongs to; 0: none."""
     is_up: bool = True
+    has_carrier: bool = True
 
 
 class Carrier(NamedTuple):
@@ -94,7 +95,8 @@ def read_links(netlink: RtNetlink) -> dict[int, Link]:
         name = given[IFLA_IFNAME].rstrip(b"\0").decode(errors="replace")  # names need not be UTF-8
         _, link_type, index, flags, _ = IFINFOMSG.unpack_from(payload)
         master = _signed(given.get(_IFLA_MASTER, b""))
-        found[index] = Link(name, mtu, other, kind, link_type, master, bool(flags & IFF_UP))
+        is_up, has_carrier = bool(flags & IFF_UP), bool(flags & _IFF_LOWER_UP)
+        found[index] = Link(name, mtu, other, kind, link_type, master, is_up, has_carrier)
     return found
 
 

@@ -75,7 +75,7 @@ def _plan_exit(group: GatewayGroup, host: Host, version: int) -> tuple[EgressExi
     if not device or device in host.holders:
         device = default if default in host.carriers else host.main_uplink
     if device not in host.carriers:
-        return NO_EXIT, f"{address} would leave through {host.names.get(device)}, which is not an Ethernet uplink"
+        return NO_EXIT, f"{address} would leave through {host.names.get(device)}, which is not an uplink"
     needed = (device, host.main_uplink) if group.is_floating else (device,)  # copies use the tunnel
     down = [each for each in needed if not host.carriers.get(each, True)]
     found = EgressExit(parse_packed(address), device, device != default or bool(group.interface), not down, 0)

@@ -7,10 +7,10 @@ from dataclasses import dataclass
 
 from cilia.netlink.rtnetlink import RtNetlink
 from services.agent.datapath.loader.devices import NodeDevices
-from services.agent.datapath.loader.egress_hooks import ethernet_uplinks
+from services.agent.datapath.loader.egress_hooks import gateway_uplinks
 from services.agent.datapath.loader.nat_ports import ephemeral_ports, masquerade_ports
 from services.agent.datapath.netlink.addresses import DeviceAddress, read_addresses
-from services.agent.datapath.netlink.queries import read_carrier, read_links
+from services.agent.datapath.netlink.queries import read_links
 from services.agent.network.nat.health import read_default_route
 from services.agent.network.routes.table import RTA_OIF
 
@@ -23,7 +23,7 @@ class Host:
     addresses: Sequence[DeviceAddress]
     """The usable global addresses, in the kernel's order."""
     carriers: Mapping[int, bool]
-    """Whether each Ethernet uplink has carrier."""
+    """Whether each uplink has carrier."""
     holders: Set[int]
     """Loopback and dummy devices, which hold addresses but carry no traffic."""
     default_devices: Mapping[int, int]
@@ -34,7 +34,7 @@ class Host:
 
 def read_host(devices: NodeDevices) -> Host:
     """Read the host's network. It blocks on RTNL, and raises OSError."""
-    defaults, carriers = {}, {}
+    defaults = {}
     with RtNetlink() as netlink:
         links = read_links(netlink)
         addresses = [each for each in read_addresses(netlink) if each.is_global and not each.is_duplicate]
@@ -43,14 +43,13 @@ def read_host(devices: NodeDevices) -> Host:
                 defaults[version] = int.from_bytes(
                     read_default_route(netlink, version).get(RTA_OIF, b""), sys.byteorder
                 )
-    for index in ethernet_uplinks(devices):
-        with suppress(OSError):  # the device has just been deleted
-            carriers[index] = read_carrier(index).is_up
     holders = {index for index, link in links.items() if link.kind == "dummy" or link.name == "lo"}
     return Host(
         names={index: link.name for index, link in links.items()},
         addresses=addresses,
-        carriers={index: is_up for index, is_up in carriers.items() if index not in holders},
+        carriers={
+            index: links[index].has_carrier for index in (links.keys() - holders).intersection(gateway_uplinks(devices))
+        },
         holders=holders,
         default_devices=defaults,
         main_uplink=next(iter(devices.uplinks), 0),

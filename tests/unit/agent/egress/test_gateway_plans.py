@@ -60,7 +60,7 @@ def test_default_ipv6_address_is_the_oldest_stable_one():
         ({"egress_ipv4": "192.0.2.9"}, "no device has the address 192.0.2.9"),
         ({"interface": "eth9"}, "there is no device eth9"),
         ({"interface": "eth2"}, "eth2 has no carrier"),
-        ({"interface": "tun0"}, "10.8.0.1 would leave through tun0, which is not an Ethernet uplink"),
+        ({"interface": "tun0"}, "10.8.0.1 would leave through tun0, which is not an uplink"),
     ],
 )
 def test_group_that_cannot_be_served_names_the_reason(fields, problem):
