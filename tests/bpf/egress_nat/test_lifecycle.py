@@ -17,7 +17,7 @@ from laboratory.datapath.rig import R, W
 from services.agent.datapath.conntrack.settings import TimeoutConfig
 from services.agent.datapath.loader.attachments import FROM_OVERLAY, AttachPoint
 from services.agent.datapath.loader.egress_hooks import PORTS_MAP, drop_egress_hooks
-from services.agent.egress.gateway.subsystem import EgressGateway
+from services.agent.egress.gateway.subsystem import CHECK_SECONDS, EgressGateway
 from services.agent.egress.policies import EgressReport
 from tests.bpf.egress_nat.network import HAS_TCX, OWN
 from tests.bpf.host.machine import SECONDS, configure
@@ -58,7 +58,7 @@ def test_gateway_program_moves_before_a_main_program_that_was_attached_again(pri
 
 class FakeKernel:
     def __init__(self, gateway):
-        self._gateway, self.links = gateway, self
+        self._gateway, self.links, self.readers = gateway, self, self
         self.host = SimpleNamespace(updated=Signal(), ipsec_changed=Signal())
         self.egress_hooks, self.devices = gateway.hooks, gateway.devices
 
@@ -109,3 +109,24 @@ async def test_subsystem_follows_carrier_and_routes_and_leaves_nothing_after_the
                 task.cancel()
     assert ready == [{OWN.id}, set(), {OWN.id}, set()]
     assert (gateway.nat.items(), list(pins.glob("*egress*"))) == ([], [])
+
+
+async def test_new_ipsec_policy_stops_a_group_at_once_while_the_programs_are_reloaded(private_gateway):
+    """The host's first IPsec policy causes that reload, which occupies the thread for devices."""
+    gateway, kernel = private_gateway, FakeKernel(private_gateway)
+    policy = EgressPolicy("partner", destinations=("0.0.0.0/0",), groups=(OWN,))
+    policies = SimpleNamespace(changed=Signal(), reporting=Signal(), is_known=True, policies={"partner": policy})
+    conntrack = SimpleNamespace(timeouts=TimeoutConfig(), sweep_seconds=30)
+    subsystem = await kernel.run(EgressGateway, gateway.config, kernel, policies, conntrack, AsyncMock())
+    ready = asyncio.Queue()
+    subsystem.ready.subscribe(ready.put_nowait)
+    with closing(subsystem):
+        async with asyncio.timeout(6 * SECONDS), asyncio.TaskGroup() as group:
+            task = group.create_task(subsystem.loops()["egress gateway"]())
+            policies.changed.emit()
+            assert await ready.get() == {OWN.id}
+            kernel.links = SimpleNamespace(run=lambda *_: asyncio.Event().wait())
+            configure(gateway.namespace, f"xfrm policy add dst {W.address} dir out action block")
+            kernel.host.ipsec_changed.emit()
+            assert await asyncio.wait_for(ready.get(), CHECK_SECONDS / 2) == set()
+            task.cancel()

@@ -154,7 +154,8 @@ class EgressGateway(Subsystem):
         self._groups = groups = self._groups or await kernel.links.run(self._open_groups)
         if groups:
             groups.maps.set_timeouts(self._conntrack.timeouts)
-            groups.apply(await kernel.links.run(self._plan, own))
+            # A new IPsec policy must not wait for the thread that reloads the programs.
+            groups.apply(await kernel.readers.run(self._plan, own))
             self._has_maps.set()
             self._has_peers.set()
         if not own:
