@@ -8,7 +8,7 @@ from typing import Any
 
 import msgspec
 
-from cilia.concurrency.notify import Broadcast
+from cilia.concurrency.notify import AsyncSignal, Broadcast
 from cilia.contracts.agent import CreateEndpoint
 from cilia.contracts.identity_service import Published
 from cilia.contracts.ids import EndpointId, Identity, Incarnation, NodeName, Revision
@@ -196,6 +196,7 @@ class FakeHolds:
 
     def __init__(self):
         self.held = set()
+        self.confirming_pod = AsyncSignal()
 
     def begin(self, pod, revision):
         self.held.add(pod.id)
