@@ -34,7 +34,8 @@ class NewPods:
         """Pods that were connected during faults."""
         self._cluster, self._journal = cluster, journal
         self._log, self._numbers, self._answered = ClientLog(cluster.layout, self.server), count(), 0
-        Services(cluster).apply(floating_policy())
+        # etcd has just restarted; the kind is admitted once new leaders have heard from all agents.
+        asyncio.run(_retry(lambda: Services(cluster).apply(floating_policy())))
 
     async def churn(self, node: str) -> None:
         """Start one pod after another while a round's faults begin."""
