@@ -25,7 +25,7 @@ MODULES: Final = (
     *("virtio_pci", "9pnet_virtio", "9p", "overlay"),  # this machine's root
     *("veth", "vxlan", "cls_bpf", "sch_ingress", "tun", "bridge"),  # the data plane and its tests
     *("tcp_diag", "udp_diag"),  # destroying sockets
-    "wireguard",
+    *("wireguard", "xfrm_user"),  # encryption, and IPsec policies on egress gateways
     *("crc32c_generic", "nft_chain_nat", "nft_nat", "nft_redir"),  # NAT
 )
 BUSYBOX: Final = Path("/bin/busybox")

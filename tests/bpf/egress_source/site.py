@@ -143,7 +143,8 @@ class Site:
         ends = await asyncio.gather(*self._tasks, return_exceptions=True)
         self._stack.close()
         self.pods = Endpoints(self.pods)
-        assert not [each for each in ends if isinstance(each, Exception)]
+        if errors := [each for each in ends if isinstance(each, Exception)]:
+            raise ExceptionGroup("a loop of the subsystem failed", errors)
 
     def _serve(self, name):
         frame = self.network.gateways[name].recv(2000)[len(VXLAN_HEADER) :]
