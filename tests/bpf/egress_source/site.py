@@ -1,9 +1,10 @@
 """A node with the agent's egress subsystem. UDP sockets in another namespace are its gateways."""
 
 import asyncio
+import math
 import socket
 import time
-from contextlib import ExitStack, closing, contextmanager
+from contextlib import ExitStack, closing, contextmanager, suppress
 from ipaddress import ip_address
 from types import SimpleNamespace
 from unittest.mock import Mock
@@ -64,8 +65,8 @@ def record_of(pod, app="web"):
     return Pod(namespace="shop", name=f"pod{pod.id}", labels=labels, **own, **unused)
 
 
-async def until(holds):
-    deadline = time.monotonic() + SECONDS
+async def until(holds, seconds=SECONDS):
+    deadline = time.monotonic() + seconds
     while not holds():
         assert time.monotonic() < deadline
         await asyncio.sleep(0.002)
@@ -127,7 +128,7 @@ class Site:
         revisions = self._stack.enter_context(closing(AddressRevisions(objects)))
         table = self._stack.enter_context(closing(EndpointMap(objects, revisions)))
         kernel = Mock(objects=objects, readers=SimpleNamespace(run=asyncio.to_thread))
-        self.prefixes = Mock(wait_until=until, complete=False)
+        self.prefixes = Mock(wait_until=lambda holds: until(holds, math.inf), complete=False)
         node, endpoints = Mock(tables=Mock(prefixes=self.prefixes)), Mock(endpoints=self.pods, table=table)
         with self.node.namespace.inside():
             self.agent = EgressSource(Mock(ipv4=rig.NODE, vxlan_port=PORT), kernel, node, endpoints, self.policies)
@@ -147,7 +148,12 @@ class Site:
             raise ExceptionGroup("a loop of the subsystem failed", errors)
 
     def _serve(self, name):
-        frame = self.network.gateways[name].recv(2000)[len(VXLAN_HEADER) :]
+        """Handle all waiting frames, so that a slow machine answers a round's probes within it."""
+        with suppress(BlockingIOError):
+            while True:
+                self._handle(name, self.network.gateways[name].recv(2000, socket.MSG_DONTWAIT)[len(VXLAN_HEADER) :])
+
+    def _handle(self, name, frame):
         if frame[4] == EgressFrame.DATA:
             self.received.append((name, Ether(frame)))
             return
