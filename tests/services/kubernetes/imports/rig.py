@@ -12,8 +12,11 @@ from nats.aio.msg import Msg
 
 from cilia.contracts.explanations import Explained, ExplainFlow, PeerSelector
 from cilia.contracts.ids import EndpointId, Identity, NodeName, Revision
+from cilia.contracts.inspection import PolicySummary
 from cilia.contracts.keys import Keys
 from cilia.contracts.labels import canonical, workload
+from cilia.contracts.loadbalancer import GetObjects, ObjectsGot
+from cilia.contracts.messages import Empty
 from cilia.contracts.realisation import Acknowledgement
 from cilia.contracts.services import Backend, BackendKey, Service, shard_of
 from cilia.contracts.tables import Endpoint
@@ -110,8 +113,14 @@ class Rig:
 
     @asynccontextmanager
     async def overheard(self) -> AsyncIterator[list[Json]]:
-        """Collect the watcher's requests to the owners."""
+        """Collect the watcher's requests to the owners, once both of them serve.
+
+        A listener keeps NATS from answering "no responders", so a request to an owner that is still
+        starting would time out and be heard twice.
+        """
         bus, heard = self.stage.bus, list[Json]()
+        await ask(bus, "policy", "summary", Empty(), PolicySummary)
+        await ask(bus, "loadbalancer", "get", GetObjects(), ObjectsGot)
 
         async def note(message: Msg) -> None:
             if b"marker" not in message.data:
