@@ -10,6 +10,7 @@ import re
 import signal
 import sys
 import time
+import traceback
 from collections.abc import Callable, Sequence
 from functools import partial
 from pathlib import Path
@@ -376,10 +377,10 @@ def carry_out(cluster: ComposeCluster, steps: Sequence[Callable[[ComposeCluster]
         began = time.monotonic()
         try:
             step(cluster)
-        except AssertionError as failure:
+        except AssertionError:
             for words in (("logs", "--tail", "20"), ("ps", "-a")):
                 print(cluster.engine.attempt(*COMPOSE, *words).stdout)
-            print(f"FAILED    {step.__doc__}\n{type(failure).__name__}: {failure}", flush=True)
+            print(f"FAILED    {step.__doc__}\n{traceback.format_exc()}", flush=True)
             code = 1
             if not keeps_going:
                 break

@@ -22,7 +22,12 @@ def fix_addresses(cluster):
     up(cluster, FIXED)
     shell(cluster, "docker run -d --init --name linked --network fixed_default --link fixed-web-1:old busybox httpd -f")
     assert reaches(cluster, "linked", ADDRESS, "web", "web.fixed_default", "old")
-    block_until(lambda: reaches(cluster, "cilia-catalog-1", ADDRESS))
+    for node in ("node2", "node3"):
+        shell(cluster, f"{NETWORK} --ipam-driver null -o node={node} away")
+        shell(cluster, "docker run -d --init --name visitor --network away busybox httpd -f")
+        block_until(lambda: reaches(cluster, "visitor", ADDRESS))
+        shell(cluster, "docker rm -f visitor; docker network rm away")
+    assert not reaches(cluster, "cilia-catalog-1", ADDRESS), "the shop's policy must deny this"
     shell(
         cluster, f"docker restart fixed-web-1; curl -fm 5 --retry 3 --retry-connrefused http://{ADDRESS}/etc/hostname"
     )
