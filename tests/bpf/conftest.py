@@ -1,4 +1,8 @@
-"""Shared fixtures for the tests of the BPF programs."""
+"""Shared fixtures for the tests of the BPF programs.
+
+A loaded data plane holds about 100 descriptors, so its fixture lasts for one package. With session
+scope, a worker exceeds the usual limit of 1,024.
+"""
 
 import os
 import secrets

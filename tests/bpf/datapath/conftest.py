@@ -7,7 +7,7 @@ import pytest
 from laboratory.datapath.rig import Node, node, populate, reset
 
 
-@pytest.fixture(scope="session")
+@pytest.fixture(scope="package")
 def loaded() -> Iterator[Node]:
     with node() as made:
         yield made

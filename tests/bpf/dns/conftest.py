@@ -7,7 +7,7 @@ from laboratory.dns.scene import open_scene
 from laboratory.service_maps import set_services
 
 
-@pytest.fixture(scope="session")
+@pytest.fixture(scope="package")
 def observing():
     with node(variables={"observes_dns": True}) as made:
         yield made

@@ -12,7 +12,7 @@ from laboratory.datapath.rig import R6, W6, R, W
 from tests.bpf.egress_nat.network import NODES, Gateway, World
 
 
-@pytest.fixture(scope="session")
+@pytest.fixture(scope="package")
 def loaded_gateways():
     ensure_bpffs()
     pins = BPFFS / f"cilia-test-{os.getpid()}-{secrets.token_hex(4)}"

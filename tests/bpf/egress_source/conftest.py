@@ -11,7 +11,7 @@ from services.agent.egress.source import failover
 from tests.bpf.egress_source.site import Site, open_network
 
 
-@pytest.fixture(scope="session")
+@pytest.fixture(scope="package")
 def network():
     with open_network() as made:
         yield made

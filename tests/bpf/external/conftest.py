@@ -8,7 +8,7 @@ from laboratory.datapath.edge import Edge, wired
 from laboratory.datapath.talk import TCPS, UDPS, Talk
 
 
-@pytest.fixture(scope="session")
+@pytest.fixture(scope="package")
 def edges() -> Iterator[dict[str, Edge]]:
     with wired(has_overlay=True) as overlay, wired(has_overlay=False) as native:
         yield {"overlay": overlay, "native": native}

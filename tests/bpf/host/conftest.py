@@ -12,7 +12,7 @@ from laboratory.datapath.rig import W6, W
 from tests.bpf.host.machine import HOST, HOST6, Machine
 
 
-@pytest.fixture(scope="session")
+@pytest.fixture(scope="package")
 def loaded_machine():
     ensure_bpffs()
     pins = BPFFS / f"cilia-test-{os.getpid()}-{secrets.token_hex(4)}"

@@ -14,7 +14,7 @@ LONG_SECOND = 100_000
 """Ticks for which a front stands in: no busy machine lets them pass within a test."""
 
 
-@pytest.fixture(scope="session")
+@pytest.fixture(scope="package")
 def loaded() -> Iterator[Node]:
     variables = {
         "masquerades": 1,
