@@ -7,7 +7,6 @@ import time
 from collections.abc import Iterator, Sequence
 from contextlib import ExitStack, contextmanager
 from functools import partial
-from select import select
 from typing import Final, NamedTuple
 
 from bench.report import Figure
@@ -20,6 +19,7 @@ from cilia.localcluster.layout import netns_path
 from cilia.localcluster.machine import Machine
 from cilia.localcluster.namespaces import delete_namespace
 from cilia.net.netns import inside
+from cilia.net.readiness import readable
 from laboratory.wait import block_until
 
 POD_ROUNDS: Final = 20
@@ -42,7 +42,7 @@ class Probe(NamedTuple):
         for destination in self.receivers.values():
             self.sender.sendto(b"?", destination)
         # The random length keeps the next change out of step with the agents' timers.
-        arrived, _, _ = select(list(self.receivers), [], [], SETTLE_SECONDS * random.uniform(1, 1.5))
+        arrived = readable(self.receivers, SETTLE_SECONDS * random.uniform(1, 1.5))
         if arrived:
             raise NotComparable(self.side, f"a datagram reached {self.receivers[arrived[0]]}, which policy denies")
 
@@ -51,7 +51,7 @@ class Probe(NamedTuple):
         deadline = time.perf_counter() + TIMEOUT_SECONDS
         for receiver, destination in self.receivers.items():
             self.sender.sendto(b"?", destination)
-            while not select([receiver], [], [], interval_seconds)[0]:
+            while not readable([receiver], interval_seconds):
                 if time.perf_counter() > deadline:
                     raise NotComparable(self.side, f"no datagram reached {destination}, which policy allows")
                 self.sender.sendto(b"?", destination)

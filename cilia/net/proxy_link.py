@@ -11,7 +11,6 @@ Only netlink is used, because /proc/sys is read-only in a container.
 
 import errno
 import os
-import select
 import socket
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
@@ -19,6 +18,7 @@ from typing import Final, Protocol
 
 from cilia.abi import defaults
 from cilia.net.netns import inside, open_netns
+from cilia.net.readiness import readable
 from cilia.netlink import requests
 from cilia.netlink.rtnetlink import Request, RtNetlink
 from cilia.netlink.tc import bind_ingress_to_block
@@ -75,7 +75,7 @@ class ProxyVeth:
                 inner = _subscribe(_INNER_GROUPS)
             self._notifications = [inner, _subscribe(_HOST_GROUPS)]
         for each in self._notifications:
-            while select.select([each], [], [], 0)[0]:
+            while readable([each]):
                 has_changed = True
                 with suppress(OSError):  # ENOBUFS: notifications were lost
                     each.recv(1)

@@ -5,7 +5,6 @@ router's neighbour cache. It can also unplug a node, and freeze or kill an agent
 """
 
 import json
-import select
 import socket
 import subprocess
 import time
@@ -17,6 +16,7 @@ from cilia.contracts.services import SERVICES, Service
 from cilia.localcluster.layout import HUB_ADDRESS, netns_path
 from cilia.localcluster.namespaces import ip
 from cilia.net.netns import inside
+from cilia.net.readiness import readable
 from laboratory.balancing.manifests import NAMESPACE, PUBLIC_NETWORKS, address_pool, service
 from laboratory.balancing.site import Site
 from services.agent.base.address import parse_packed
@@ -74,7 +74,7 @@ class Segment:
             opened.send(ETHERNET.pack(BROADCAST, mac, ETH_P_ARP) + request)
             time.sleep(LISTEN_SECONDS)
             nodes = []
-            while select.select([opened], [], [], 0)[0]:
+            while readable([opened]):
                 _, operation, sender_mac, sender, _, _ = ARP.unpack_from(opened.recv(128), ETHERNET.size)
                 if (operation, sender) == (REPLY, target):
                     nodes.append(self._nodes[sender_mac.hex(":")])

@@ -4,7 +4,6 @@ A's link.
 
 import os
 import secrets
-import select
 import shutil
 import socket
 import time
@@ -25,6 +24,7 @@ from cilia.contracts.services import Balancing
 from cilia.datapath.features import BPFFS, ensure_bpffs
 from cilia.datapath.links import AttachType, Link
 from cilia.datapath.objects import OBJECTS_DIR, LoadOptions, load
+from cilia.net.readiness import readable
 from laboratory.datapath import rig
 from laboratory.datapath.rig import A6, NODE, NODE6, OTHER_NODE, OTHER_NODE6, WORLD, A, Node
 from laboratory.datapath.talk import PORTS, ROUTERS, End, Talk
@@ -127,7 +127,7 @@ class Edge:
         """Wait for the next packet or drop; of a drop that is answered, the answer is next."""
         end = time.monotonic() + SECONDS
         while time.monotonic() < end:
-            is_ready = select.select([self.wire, self._link], [], [], 0.001)[0]
+            is_ready = readable([self.wire, self._link], 0.001)
             self.events += (events := self.here.events())
             for event in events:
                 if event.kind == EventKind.DROP:
@@ -161,7 +161,7 @@ class Edge:
         return self.here.run("from_uplink", frame, "uplink")[:2] == (rig.TC_ACT_UNSPEC, frame)
 
     def _receive(self) -> tuple[str, bytes] | None:
-        while ready := select.select([self.wire, self._link], [], [], 0)[0]:
+        while ready := readable([self.wire, self._link]):
             frame = ready[0].recv(1 << 16)
             if frame[:6] == PEER_MAC and self.has_overlay:
                 return PEER, _unwrapped(frame[14:])

@@ -1,7 +1,6 @@
 """Starts background processes that outlive their parent, and finds them again by PID file."""
 
 import os
-import select
 import signal
 import subprocess
 from collections.abc import Sequence
@@ -10,6 +9,7 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from cilia.localcluster.procfs import start_time
+from cilia.net.readiness import readable
 from laboratory.wait import block_until
 
 
@@ -57,4 +57,4 @@ class Daemon:
         if pid := self.pid:
             with suppress(ProcessLookupError), open(os.pidfd_open(pid), "rb", buffering=0) as ended:
                 os.kill(pid, signal.SIGKILL)
-                block_until(lambda: select.select([ended], [], [], 0)[0])
+                block_until(lambda: readable([ended]))

@@ -13,12 +13,12 @@ import time
 from collections.abc import Callable, Mapping, Sequence
 from functools import cache
 from pathlib import Path
-from select import select
 from typing import Final
 
 import msgspec
 
 import cilia as library
+from cilia.net.readiness import readable
 from laboratory.programs.fork_server import Run
 
 ROOT: Final = Path(library.__file__).parent.parent
@@ -44,7 +44,7 @@ class Forked:
 
     def poll(self) -> int | None:
         """Return the exit code; None while the process runs."""
-        while self.returncode is None and select([self._report], [], [], 0)[0]:
+        while self.returncode is None and readable([self._report]):
             self._read()
         return self.returncode
 
@@ -57,7 +57,7 @@ class Forked:
         deadline = None if timeout is None else time.monotonic() + timeout
         while self.returncode is None:
             left = None if deadline is None else max(deadline - time.monotonic(), 0)
-            if not select([self._report], [], [], left)[0]:
+            if not readable([self._report], left):
                 raise subprocess.TimeoutExpired(self._program, timeout or 0)
             self._read()
         return self.returncode

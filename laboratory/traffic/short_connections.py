@@ -6,13 +6,14 @@ several server ports, because TIME_WAIT blocks a pair of client and server ports
 
 import argparse
 import json
-import select
 import socket
 import sys
 import time
 from collections.abc import Sequence
 from contextlib import closing
 from typing import Final
+
+from cilia.net.readiness import readable
 
 MESSAGE: Final = b"sixteen letters."
 PATIENCE_SECONDS: Final = 0.9
@@ -27,7 +28,7 @@ def serve(ports: Sequence[int]) -> None:
         listening.append(socket.create_server(("", port), family=socket.AF_INET6, backlog=1024, dualstack_ipv6=True))
     print("listening", flush=True)
     while True:
-        for ready in select.select(listening, [], [])[0]:
+        for ready in readable(listening, None):
             connection, _ = ready.accept()
             with closing(connection):
                 connection.sendall(connection.recv(64))

@@ -2,7 +2,6 @@
 
 import fcntl
 import os
-import select
 import signal
 import socket
 from collections.abc import Iterable
@@ -11,6 +10,7 @@ from pathlib import Path
 
 from cilia.dns.files import STATUS_SOCKET
 from cilia.errors import Failure
+from cilia.net.readiness import readable
 
 
 class Control:
@@ -44,8 +44,7 @@ class Control:
 
     def wait(self, timeout_seconds: float, problems: Iterable[str]) -> None:
         """Wait for one event. Answer a status request with ``problems``."""
-        readable, _, _ = select.select([self._signals, self._status.fileno()], [], [], timeout_seconds)
-        if self._signals in readable:
+        if self._signals in readable([self._signals, self._status.fileno()], timeout_seconds):
             os.read(self._signals, 4096)
         with suppress(OSError), self._status.accept()[0] as client:
             client.send("\n".join(problems).encode(errors="replace"), socket.MSG_DONTWAIT)

@@ -6,11 +6,11 @@ import asyncio
 import fcntl
 import logging
 import os
-import select
 from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
+from cilia.net.readiness import writable
 from cilia.proxy.files import ACCESS_LOG
 
 log = logging.getLogger(__name__)
@@ -63,7 +63,7 @@ class AccessPipe:
         was_full = False
         while True:
             await asyncio.sleep(CHECK_SECONDS)
-            is_full = not select.select([], [self._pipe], [], 0)[1]
+            is_full = not writable([self._pipe])
             if is_full and was_full:
                 if not self.discarded_lines:
                     log.warning(

@@ -3,7 +3,6 @@
 import os
 import random
 import re
-import select
 import signal
 import socket
 import subprocess
@@ -17,6 +16,7 @@ import msgspec
 
 from cilia.datapath.system_calls import copy_descriptor
 from cilia.files.disk import replace_file
+from cilia.net.readiness import readable
 from cilia.proxy.processes import EnvoyRecord, read_birth, read_record, record_path
 from services.proxy import launcher
 from services.proxy.access_pipe import ENVOY_DIRECTORY
@@ -78,9 +78,7 @@ class EnvoyProcess:
     @property
     def has_ended(self) -> bool:
         """Return True if the process has exited."""
-        poll = select.poll()
-        poll.register(self.pidfd, select.POLLIN)
-        return bool(poll.poll(0))
+        return bool(readable([self.pidfd]))
 
     def save(self) -> None:
         """Write the record if it has changed. Raises OSError."""

@@ -71,7 +71,7 @@ def main() -> int:
         probe = BPF(text=Path(__file__).with_name("probe.c").read_text(), cflags=["-w", *sys.argv[1:]])
     print("[]", flush=True)
     reported = Counter[bytes]()
-    while not select.select([sys.stdin], [], [], POLL_SECONDS)[0]:
+    while not select.select([sys.stdin], [], [], POLL_SECONDS)[0]:  # noqa: TID251 (descriptor 0)
         print(json.dumps([*_poll_drops(probe, reported)]), flush=True)
     return 0
 

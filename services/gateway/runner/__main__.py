@@ -7,7 +7,6 @@ reads nothing from the replica. :mod:`cilia.proxy.runner_files` describes its fi
 import argparse
 import fcntl
 import os
-import select
 import signal
 import socket
 import subprocess
@@ -19,6 +18,7 @@ from typing import Final
 
 import msgspec
 
+from cilia.net.readiness import readable
 from cilia.proxy.runner_files import NETNS_SOCKET, PROBLEM_FILE, RECORD_FILE, START_FILE, STOP_FILE, ReplicaRecord
 from services.gateway.runner.sandbox import PRIVATE_DIRECTORY, die_with_parent, enter_sandbox
 
@@ -92,7 +92,7 @@ class Runner:
 
     def _wait(self, *processes: int) -> bool:
         """Serve the socket for a moment. Return True if a process has exited."""
-        ready, _, _ = select.select((self._listener.fileno(), *processes), (), (), POLL_SECONDS)
+        ready = readable((self._listener.fileno(), *processes), POLL_SECONDS)
         if self._listener.fileno() in ready:
             with suppress(OSError), self._listener.accept()[0] as agent:
                 socket.send_fds(agent, [b"\0"], [self._netns])

@@ -1,10 +1,10 @@
 """Two gateways of a floating address have the same mappings."""
 
-import select
 from contextlib import ExitStack, closing
 
 import pytest
 
+from cilia.net.readiness import readable
 from laboratory.datapath.packets import error, tcp, udp
 from laboratory.datapath.rig import R, W
 from services.agent.datapath.loader.devices import VXLAN
@@ -34,7 +34,7 @@ class Agents:
     def fetch(self):
         self.waiting.sync.tick()
         while self.waiting.sync.is_awaited(self._peer):
-            sockets, groups = self._ends[select.select(self._ends, [], [], SECONDS)[0][0]]
+            sockets, groups = self._ends[readable(self._ends, SECONDS)[0]]
             groups.sync.receive(*sockets.receive())
 
 

@@ -2,7 +2,6 @@
 
 import fcntl
 import os
-import select
 import struct
 from dataclasses import replace as replace_fields
 
@@ -14,6 +13,7 @@ from cilia.abi import maps
 from cilia.abi.enums import DeviceRole, DropReason, EgressFrame, L3Kind
 from cilia.abi.structs import Device
 from cilia.contracts.egress import GatewayGroup
+from cilia.net.readiness import readable
 from laboratory.datapath.packets import error, is_ipv6, tcp, udp
 from laboratory.datapath.rig import R, W
 from tests.bpf.egress_nat.network import OWN, source_of
@@ -32,7 +32,7 @@ class Tun:
         self.ifindex = gateway.namespace.ifindex("tun0")
 
     def capture(self):
-        while select.select([self._descriptor], [], [], SECONDS)[0]:
+        while readable([self._descriptor], SECONDS):
             packet = os.read(self._descriptor, 4096)
             frame = Ether(bytes(12) + {4: b"\x08\x00", 6: b"\x86\xdd"}[packet[0] >> 4] + packet)
             if not frame.payload.dst.startswith("ff"):

@@ -1,6 +1,5 @@
 """ICMP errors that reach a node without their flow are copied to the other nodes."""
 
-import select
 from contextlib import closing
 
 import pytest
@@ -12,6 +11,7 @@ from cilia.abi import maps
 from cilia.abi.enums import DropReason, EntryNodeLimit
 from cilia.abi.structs import EntryNode, EventBudget
 from cilia.datapath.clock import CoarseClock
+from cilia.net.readiness import readable
 from laboratory.datapath import rig
 from laboratory.datapath.edge import PEER, POD, TICKS, framed, wired
 from laboratory.datapath.talk import ROUTERS
@@ -60,7 +60,7 @@ def copies_of(edge, packet):
     """Return the errors that leave the uplink while the program handles and consumes a packet."""
     assert edge.here.run("from_uplink", framed(packet), "uplink").retval == rig.TC_ACT_SHOT
     frames = []
-    while select.select([edge.wire], [], [], 0.02)[0]:
+    while readable([edge.wire], 0.02):
         frames.append(edge.wire.recv(1 << 16)[14:])
     return [each for each in frames if each.endswith(packet[-40:])]
 

@@ -1,7 +1,6 @@
 """Tests DNS rules and toFQDNs of the host with real sockets and a strict rp_filter."""
 
 import fcntl
-import select
 import socket
 import struct
 import time
@@ -18,6 +17,7 @@ from cilia.abi import maps
 from cilia.abi.enums import DeviceRole, DnsOutcome, L3Kind
 from cilia.abi.structs import Device, DnsProxy, DnsRequest
 from cilia.contracts.host_policy import GuardedFlow
+from cilia.net.readiness import readable
 from laboratory.datapath import rig
 from laboratory.datapath.namespace import Namespace
 from laboratory.datapath.packets import sent, tcp
@@ -151,7 +151,7 @@ def test_device_without_ethernet_header_is_filtered(machine, programs):
         client.sendto(wire(DENIED), (server, 53))
         assert from_wire(client.recv(512)).rcode() == NXDOMAIN
         client.sendto(wire(ALLOWED), (server, 53))
-        assert select.select([tun], [], [], SECONDS)[0]
+        assert readable([tun], SECONDS)
         assert tun.read(512)[28:] == wire(ALLOWED)
         for port in (54, 53):
             tun.write(bytes(IP(src=server, dst=NODE) / UDP(sport=port, dport=4000) / ANSWER))

@@ -1,7 +1,6 @@
 """A test node for socket load balancing: network namespaces with backends listening on loopback."""
 
 import os
-import select
 import socket
 from collections.abc import Mapping, Sequence
 from contextlib import ExitStack, closing
@@ -16,6 +15,7 @@ from cilia.contracts.services import Backend, Balancing
 from cilia.datapath.objects import OBJECTS_DIR, LoadOptions, load
 from cilia.localcluster.namespaces import ip
 from cilia.net.netns import inside, netns_cookie, new_netns
+from cilia.net.readiness import readable
 from cilia.reach.sockets import open_socket
 from laboratory.service_maps import WEB, service_view, set_services
 from services.agent.base.address import parse_packed
@@ -59,7 +59,7 @@ class Namespace:
 
     def answer(self) -> str:
         """Have the server that was asked accept or answer; return its address."""
-        (server,), _, _ = select.select(self._servers, [], [], PATIENCE_SECONDS)
+        (server,) = readable(self._servers, PATIENCE_SECONDS)
         if server.type == SOCK_STREAM:
             self._stack.enter_context(server.accept()[0])
         else:

@@ -1,11 +1,11 @@
 """Runs programs in the calling thread's namespaces, without the user's proxies and settings."""
 
 import os
-import select
 import subprocess
 from contextlib import suppress
 from pathlib import Path
 
+from cilia.net.readiness import readable
 from laboratory.wait import block_until
 from tests.cluster.differential import TIMEOUT_SECONDS
 
@@ -51,9 +51,7 @@ class Client(Program):
 
 
 def wait_until_readable(file):
-    poll = select.poll()
-    poll.register(file, select.POLLIN)
-    return bool(poll.poll(_PROGRAM_SECONDS * 1000))
+    return bool(readable([file], _PROGRAM_SECONDS))
 
 
 def wait_until_closed(process, ports, *, closes_its_end=True):

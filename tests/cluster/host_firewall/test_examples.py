@@ -1,12 +1,12 @@
 """The host policies of Cilium's documentation, unchanged, on real traffic."""
 
-import select
 import socket
 from contextlib import closing, suppress
 
 import pytest
 
 from cilia.contracts.host_policy import HostState
+from cilia.net.readiness import readable
 from laboratory.corpus import HOW_TO_GET, find_corpus
 from laboratory.traffic.echo_servers import echoing
 from tests.cluster.host_firewall.scene import CLOSED, at, expect
@@ -27,7 +27,7 @@ def delivers(client, server, protocol):
     with closing(sender), closing(receiver):
         with suppress(OSError):
             sender.sendto(bytes(20), (server.ipv4, 0))
-        return bool(select.select([receiver], [], [], 0.5)[0])
+        return bool(readable([receiver], 0.5))
 
 
 async def test_examples_for_ingress_workers_restrict_only_the_labelled_node(scene):

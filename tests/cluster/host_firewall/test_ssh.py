@@ -1,12 +1,12 @@
 """Real SSH sessions under host policies that allow them, and under those that cut them."""
 
-import select
 import subprocess
 from contextlib import contextmanager
 
 import pytest
 
 from cilia.contracts.host_policy import HostState
+from cilia.net.readiness import readable
 from laboratory.balancing.control import text_of
 from laboratory.dns.servers import inside
 from laboratory.wait import block_until
@@ -47,7 +47,7 @@ def session(ssh):
 
     def responds():
         client.stdin.write(b"?")
-        return bool(select.select([client.stdout], [], [], 30)[0]) and client.stdout.read(1) == b"?"
+        return bool(readable([client.stdout], 30)) and client.stdout.read(1) == b"?"
 
     with subprocess.Popen([*ssh, "cat"], stdin=subprocess.PIPE, stdout=subprocess.PIPE, bufsize=0) as client:
         try:

@@ -1,6 +1,5 @@
 """Which of a node's packets the host firewall judges, and which it leaves alone."""
 
-import select
 import socket
 from contextlib import closing
 
@@ -10,6 +9,7 @@ from cilia.contracts.services import SERVICES
 from cilia.localcluster.layout import netns_path
 from cilia.localcluster.namespaces import ip
 from cilia.net.netns import inside
+from cilia.net.readiness import readable
 from laboratory.balancing.manifests import service
 from laboratory.dns.servers import dnsmasq
 from laboratory.traffic.echo_servers import echoing
@@ -72,7 +72,7 @@ async def test_default_deny_passes_neighbour_discovery_other_frames_and_pod_traf
         )
     with packet_socket(scene.peer) as sender, packet_socket(scene.node) as receiver:
         sender.send(b"\xff" * 6 + sender.getsockname()[4] + EXPERIMENTAL_ETHERTYPE.to_bytes(2) + bytes(50))
-        assert select.select([receiver], [], [], PASS_SECONDS)[0]
+        assert readable([receiver], PASS_SECONDS)
 
 
 async def test_node_ports_and_host_ports_are_judged_only_with_the_option(scene):

@@ -2,7 +2,6 @@
 
 import fcntl
 import os
-import select
 import struct
 from contextlib import suppress
 from threading import Event, Thread
@@ -15,6 +14,7 @@ from cilia.localcluster.layout import netns_path
 from cilia.localcluster.machine import Machine
 from cilia.localcluster.namespaces import NetworkFailed, create_namespace, delete_namespace, ip
 from cilia.net.netns import inside
+from cilia.net.readiness import readable
 from laboratory.wait import block_until
 from services.agent.datapath.netlink.queries import ifindex
 
@@ -90,7 +90,7 @@ def tun_link(undo, one, other, device="tun0"):
 
     def copy():
         while not stop.is_set():
-            for end in select.select(ends, [], [], 0.05)[0]:
+            for end in readable(ends, 0.05):
                 with suppress(OSError):  # the other device is down
                     os.write(ends[end == ends[0]], os.read(end, 1 << 16))
 

@@ -3,7 +3,6 @@ location.
 """
 
 import os
-import select
 import socket
 import subprocess
 from contextlib import suppress
@@ -15,6 +14,7 @@ from cilia.contracts.kernel_drops import KernelDrop
 from cilia.localcluster.cluster import LocalCluster
 from cilia.localcluster.layout import netns_path
 from cilia.localcluster.pod import Pod
+from cilia.net.readiness import readable
 from laboratory.policies import Policies
 from laboratory.wait import block_until
 from tests.cluster.commands.shell import isolate, pings
@@ -82,4 +82,4 @@ def test_trace_command_shows_pod_drops_with_reason_and_kernel_function(
         child = int(subprocess.check_output(("pgrep", "-P", str(trace.process.pid))))
         with open(os.pidfd_open(child), "rb", buffering=0) as ended:
             trace.process.kill()
-            assert select.select([ended], [], [], 60)[0], "bcc goes with the command"
+            assert readable([ended], 60), "bcc goes with the command"

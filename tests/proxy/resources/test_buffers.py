@@ -1,11 +1,11 @@
 """A reader that pauses stops its sender, instead of filling Envoy's memory."""
 
-import select
 from contextlib import ExitStack
 
 import pytest
 
 from cilia.contracts.layer7 import Layer7Rule
+from cilia.net.readiness import writable
 from laboratory.wait import block_until
 from services.agent.monitoring.flows.http.connections import exceeded_limit
 from tests.proxy.resources.peers import accept, read_until, request, status
@@ -26,7 +26,7 @@ def test_envoy_uses_under_256_kib_for_stream_whose_reader_pauses(rig, port, list
             read_until(server := stack.enter_context(accept(listening)))
             server.sendall(b"HTTP/1.1 200 OK\r\nContent-Length: 1000000000000\r\n\r\n")
             senders.append(client if is_upload else server)
-        while ready := select.select([], senders, [], 0.5)[1]:
+        while ready := writable(senders, 0.5):
             for each in ready:
                 each.send(bytes(1 << 20))
         assert rig.statistic("server.memory_allocated") - before < STREAMS * (256 << 10)

@@ -1,6 +1,5 @@
 """Envoy's use of memory and connections is bounded, and the largest user is the one to suffer."""
 
-import select
 from contextlib import suppress
 from ipaddress import ip_address
 
@@ -11,6 +10,7 @@ from h2.events import StreamReset
 from cilia.abi import maps
 from cilia.abi.structs import ProxyUser
 from cilia.datapath.maps import Map
+from cilia.net.readiness import readable
 from laboratory.wait import block_until
 from services.proxy.move_table import pack_address
 from tests.proxy.resources.peers import ask
@@ -83,7 +83,7 @@ def test_http2_streams_that_fill_envoy_memory_are_reset(node):
             client.sendall(session.data_to_send())
 
     def resets():
-        ready = select.select(list(sessions), [], [], 0)[0]
+        ready = readable(list(sessions))
         return any(
             isinstance(event, StreamReset) for each in ready for event in sessions[each].receive_data(each.recv(4096))
         )

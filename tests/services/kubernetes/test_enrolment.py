@@ -4,7 +4,6 @@ accepts.
 
 import asyncio
 import base64
-import select
 import socket
 from collections.abc import AsyncIterator
 from contextlib import AsyncExitStack
@@ -21,6 +20,7 @@ from cilia.contracts.servers import Servers
 from cilia.errors import Unavailable
 from cilia.files.disk import replace_file
 from cilia.net.identify import identify
+from cilia.net.readiness import readable
 from cilia.process.lifecycle import supervise
 from cilia.relay.live import in_background
 from laboratory.kubernetes.fake_api.objects import node
@@ -101,7 +101,7 @@ async def test_agent_turns_to_a_new_issuer_without_waiting_for_a_hung_one(
     with socket.create_server(("127.0.0.1", 0)) as hung:
         async with in_background(supervise(EnrolmentSubsystem(config).loops(), stop=asyncio.Event())):
             publish(f"127.0.0.1:{hung.getsockname()[1]}")
-            await wait_until(lambda: select.select([hung], [], [], 0)[0])
+            await wait_until(lambda: readable([hung]))
             publish(issuer.config.listen)
             await wait_until((tls / "tls.key").exists)
     assert (tls / "tls.key").stat().st_mode & 0o777 == 0o600

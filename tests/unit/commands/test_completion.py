@@ -1,13 +1,13 @@
 """Tests tab completion in real shells."""
 
 import os
-import select
 import subprocess
 from collections.abc import Callable
 from pathlib import Path
 
 import pytest
 
+from cilia.net.readiness import readable
 from laboratory.wait import PATIENCE_SECONDS
 from tests.unit.commands.fake_cluster import Run
 
@@ -33,7 +33,7 @@ LINES = {
 def read_until(terminal: int, text: str) -> None:
     shown = b""
     while text.encode() not in shown:
-        assert select.select([terminal], [], [], PATIENCE_SECONDS)[0], shown.decode(errors="replace")
+        assert readable([terminal], PATIENCE_SECONDS), shown.decode(errors="replace")
         shown += os.read(terminal, 4096)
 
 

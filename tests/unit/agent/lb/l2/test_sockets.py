@@ -1,7 +1,6 @@
 """Tests the L2 announcer's sockets and carrier detection on a veth pair."""
 
 import os
-import select
 from collections.abc import Iterator
 from contextlib import closing
 from pathlib import Path
@@ -11,6 +10,7 @@ import pytest
 from cilia.localcluster.layout import netns_path
 from cilia.localcluster.namespaces import create_namespace, delete_namespace, ip
 from cilia.net.netns import inside
+from cilia.net.readiness import readable
 from services.agent.datapath.netlink.queries import ifindex, mac_of, read_carrier
 from services.agent.lb.l2.neighbours import SOLICITED_NODES
 from services.agent.lb.l2.sockets import GROUPS_PER_SOCKET, LinkSockets, receive
@@ -42,7 +42,7 @@ def test_l2_announcer_sockets_receive_only_arp_and_nd_requests_of_their_link(end
         peer.send(frame)
     for opened, frame in ((own.solicitations, solicitation({})), (own.arp, request())):
         heard: list[bytes] = []
-        while not heard and select.select([opened], [], [], 30)[0]:
+        while not heard and readable([opened], 30):
             heard += receive(opened)
         assert heard == [frame]
 
