@@ -2,6 +2,7 @@
 
 import asyncio
 from collections.abc import Callable
+from math import inf
 from typing import Any, cast
 
 from cilia.bus import Bus
@@ -10,6 +11,8 @@ from cilia.errors import Unavailable
 from tests.fakes.clock import now
 
 Answer = Callable[[Any], Any]
+HUNG_SECONDS = 8.0
+"""The longest that NATS keeps a hung client: four intervals of 2 s, with ``ping_max: 2``."""
 
 
 class ScriptedBus:
@@ -27,6 +30,8 @@ class ScriptedBus:
         self.refuses_publishing = False
         self.returns_after = 0.0
         """Seconds after which a wait for the connection ends."""
+        self.hung_until = -inf
+        """Until this time, every request reaches a hung replica and times out."""
 
     def on_reconnect(self, listener: Callable[[], None]) -> None:
         self.listeners.append(listener)
@@ -40,6 +45,9 @@ class ScriptedBus:
         call = ".".join(subject.split(".")[-2:])
         self.asked.append((call, message))
         self.asked_at.append(now())
+        if now() < self.hung_until:
+            await asyncio.sleep(timeout)
+            raise Unavailable(call, "no answer")
         answer = self.answers[call](message)
         if isinstance(answer, BaseException):
             raise answer

@@ -20,6 +20,7 @@ from cilia.bus import Bus
 from cilia.concurrency.backoff import Backoff
 from cilia.concurrency.notify import AsyncSignal, Broadcast, Wakeup
 from cilia.contracts import ipam
+from cilia.contracts.calls import Call, Q, R
 from cilia.contracts.encryption import Plan
 from cilia.contracts.ids import Incarnation, NodeName, Revision, history_of
 from cilia.contracts.ipam import GrowBlocks, Registered, RegisterNode, ShrinkBlocks
@@ -34,6 +35,8 @@ log = logging.getLogger(__name__)
 
 REQUEST_TIMEOUT_SECONDS: Final = 2.0
 """Request timeout. It is short so that a retry can reach another replica if one hangs."""
+BLOCK_ATTEMPTS: Final = 5
+"""NATS drops a hung replica within 8 s, so the last attempt to get a block reaches another one."""
 SPARE_POLL_SECONDS: Final = 30.0
 """Interval between checks for an unused block to return."""
 MEMBERSHIP_FILE: Final = "membership.json"
@@ -263,7 +266,7 @@ class Registration:
             if self._membership.own.assigned:
                 raise AddressTaken(cidr, "the node is limited to its podCIDRs")
             request = ipam.ClaimSubnet(self.node, self._membership.incarnation, cidr)
-            await self._bus.call(ipam.IPAM_SUBNET, request, timeout=REQUEST_TIMEOUT_SECONDS)
+            await self._request_block(ipam.IPAM_SUBNET, request)
             if self._leaving == cidr:
                 self._leaving = ""
             await self._adopt_block(cidr)
@@ -305,7 +308,7 @@ class Registration:
         known = (*blocks, self._leaving) if self._leaving else blocks
         request = GrowBlocks(self.node, incarnation, pool, known, address)
         try:
-            granted = await self._bus.call(ipam.IPAM_GROW, request, timeout=REQUEST_TIMEOUT_SECONDS)
+            granted = await self._request_block(ipam.IPAM_GROW, request)
         except (Refused, Unavailable) as error:
             if address:
                 raise AddressTaken(address, str(error)) from error
@@ -317,6 +320,19 @@ class Registration:
                 "the node was removed from the cluster during the request; try again",
             )
         await self._adopt_block(granted.cidr)
+
+    async def _request_block(self, call: Call[Q, R], request: Q) -> R:
+        """Send an idempotent request, and repeat it while a hung replica may have received it."""
+        clock = asyncio.get_running_loop().time
+        for _ in range(BLOCK_ATTEMPTS - 1):
+            began = clock()
+            try:
+                return await self._bus.call(call, request, timeout=REQUEST_TIMEOUT_SECONDS)
+            except Unavailable as error:
+                if clock() - began < REQUEST_TIMEOUT_SECONDS / 2 or not self._bus.connected:
+                    raise  # the cause is not a hung replica
+                log.info("failed to get an address block, will retry: %s", error)
+        return await self._bus.call(call, request, timeout=REQUEST_TIMEOUT_SECONDS)
 
     async def _adopt_block(self, cidr: str) -> None:
         await self._wait_for_pool(cidr)

@@ -24,9 +24,11 @@ from services.agent.pods.endpoint.store import Pod
 
 log = logging.getLogger(__name__)
 
-ATTEMPTS: Final = 5
+ATTEMPTS: Final = 6
 ATTEMPT_SECONDS: Final = 1.5
-"""Timeout of one attempt. A hung replica stops receiving requests before the last attempt."""
+"""Timeout of one attempt. NATS drops a hung replica within 8 s. With the delays, the last attempt
+starts after that, and before the 10 s that a new pod may take.
+"""
 FIRST_BACKOFF_SECONDS: Final = 0.1
 MAX_BACKOFF_SECONDS: Final = 0.5
 """First and maximum delay between attempts, before jitter."""

@@ -18,7 +18,7 @@ from services.agent.network.node.pool import SPARE_SECONDS, AddressPool, Address
 from services.agent.network.node.registration import Registration, SavedRegistration, read_membership, write_membership
 from tests.fakes.clock import in_fake_time, now, settle
 from tests.unit.agent.network.node.test_membership import AWAY, N1, REMOVED, answer
-from tests.unit.agent.scripted_bus import ScriptedBus
+from tests.unit.agent.scripted_bus import HUNG_SECONDS, ScriptedBus
 
 OWN = RegisterNode(N1, "192.0.2.1", pool="four", pool6="six")
 
@@ -415,4 +415,31 @@ async def test_docker_subnet_is_returned_only_when_unused_also_without_a_request
     await (registration.release_subnets(kept=[]) if is_released else asyncio.sleep(SPARE_SECONDS + 100))
     assert read_membership(setting.file).blocks == ("10.1.0.0/28",)
     assert setting.bus.calls().count("ipam.shrink") == 1
+    await setting.stop()
+
+
+@in_fake_time
+async def test_block_and_subnet_are_granted_if_hung_replica_gets_every_request_until_nats_drops_it(tmp_path):
+    setting, subnet = Setting(tmp_path), "172.20.0.0/24"
+    setting.bus.answers["ipam.subnet"] = lambda _: Granted(subnet, Revision(8))
+    setting.pool.set_pools({"default": Pool("10.0.0.0/8", 28), "docker_a": Pool(subnet, 24)}, ["default"])
+    setting.start()
+    await setting.registration.incarnation()
+    setting.bus.hung_until = now() + HUNG_SECONDS
+    await setting.registration.addresses(AddressRequest(fixed={4: "10.2.0.5"}))
+    setting.bus.hung_until = now() + HUNG_SECONDS
+    await setting.registration.claim_subnet(subnet)
+    assert set(setting.pool.blocks) == {"10.1.0.0/28", "10.2.0.0/28", subnet}
+    await setting.stop()
+
+
+@in_fake_time
+async def test_block_request_that_timed_out_is_not_repeated_without_nats(tmp_path):
+    setting = Setting(tmp_path)
+    setting.start()
+    await setting.registration.incarnation()
+    setting.bus.hung_until, setting.bus.connected = now() + HUNG_SECONDS, False
+    with pytest.raises(AddressTaken, match="is unavailable"):
+        await setting.registration.addresses(AddressRequest(fixed={4: "10.2.0.5"}))
+    assert setting.bus.calls().count("ipam.grow") == 1
     await setting.stop()

@@ -7,7 +7,7 @@ from itertools import pairwise
 
 import pytest
 
-from cilia.contracts.agent import AwaitAddresses
+from cilia.contracts.agent import AwaitAddresses, CreateEndpoint
 from cilia.contracts.identity_service import Published, PublishEndpoint, WithdrawEndpoint
 from cilia.contracts.ids import EndpointId, Incarnation, NodeName, Revision
 from cilia.contracts.messages import Empty, Problem, ProblemCode, Revised
@@ -16,7 +16,7 @@ from cilia.errors import Refused, Unavailable
 from services.agent.pods.endpoint.publication import ATTEMPTS, EndpointPublisher
 from tests.fakes.clock import in_fake_time, now, settle
 from tests.unit.agent.pods.endpoint.test_store import pod
-from tests.unit.agent.scripted_bus import ScriptedBus
+from tests.unit.agent.scripted_bus import HUNG_SECONDS, ScriptedBus
 
 AWAY = Unavailable("identity", "no answer")
 ID = EndpointId(7)
@@ -44,6 +44,14 @@ async def test_endpoint_registration_is_retried_when_replica_hangs() -> None:
     bus = ScriptedBus(identity_publish=lambda message: next(answers, Published(message.endpoint, Revision(4))))
     assert (await over(bus).publish(pod(7), Incarnation(9))).revision == 4
     assert len(bus.asked) == ATTEMPTS
+
+
+@in_fake_time
+async def test_new_pod_is_published_in_time_if_hung_replica_gets_every_request_until_nats_drops_it() -> None:
+    bus = ScriptedBus(identity_publish=lambda message: Published(message.endpoint, Revision(4)))
+    bus.hung_until = now() + HUNG_SECONDS
+    async with asyncio.timeout(CreateEndpoint("shop", "web", "").timeout_seconds):
+        assert (await over(bus).publish(pod(7), Incarnation(9))).revision == 4
 
 
 @in_fake_time
