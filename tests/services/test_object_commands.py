@@ -3,14 +3,18 @@
 import asyncio
 import json
 from collections.abc import AsyncIterator, Awaitable, Callable
+from functools import partial
 
 import pytest
 
 from cilia.contracts.inspection import InspectPolicies, PolicyStates
 from cilia.contracts.loadbalancer import GetObjects, ObjectsGot
+from cilia.contracts.messages import Empty
+from cilia.contracts.replicas import ReplicaStatus
 from laboratory import command_line
 from laboratory.programs.services import Harness
 from laboratory.requests import ask
+from laboratory.wait import wait_until
 from tests.unit.commands.test_objects import KEYS, MIXED
 
 Cilia = Callable[..., Awaitable[str]]
@@ -26,10 +30,15 @@ async def cilia(stage: Harness, monkeypatch: pytest.MonkeyPatch) -> AsyncIterato
         assert done.returncode == code, done.stderr
         return str(done.stderr if code else done.stdout)
 
+    async def is_leading(component: str) -> bool:
+        return (await ask(stage.bus, component, "status", Empty(), ReplicaStatus)).leading
+
     monkeypatch.setattr("services.loadbalancer.requests.PAGE_BYTES", 1)
     async with stage.inside("ipam"), stage.inside("identity"), stage.inside("policy"), stage.inside("loadbalancer"):
         await ask(stage.bus, "loadbalancer", "get", GetObjects(), ObjectsGot)
         await ask(stage.bus, "policy", "states", InspectPolicies(()), PolicyStates)
+        for component in ("ipam", "identity", "policy", "loadbalancer"):  # until then, a first Gateway is refused
+            await wait_until(partial(is_leading, component))
         yield run
 
 
