@@ -35,8 +35,8 @@ images: ## build the images REGISTRY/cilia, cilia-etcd and cilia-nats; needs onl
 test: setup ## run the fast tests: unit, property, BPF, component, simulation and two smoke clusters
 	@$(PYTHON) -m pytest $(PARALLEL)
 
-test-all: setup ## run every test suite, or only SUITES="mesh cni"; ends with a table of results
-	@$(PYTHON) -m tools.suites $(SUITES)
+test-all: setup ## run every test suite, or only SUITES="mesh cni"; RESUME=1 skips those that passed on this commit
+	@$(PYTHON) -m tools.suites $(if $(filter-out 0,$(RESUME)),--resume) $(SUITES)
 
 suites: setup ## list the suites, their durations and when CI runs them
 	@$(PYTHON) -m tools.suites --list

@@ -15,6 +15,7 @@ from tools.suites.changes import UnknownRevision, list_files, read_changes
 from tools.suites.isolation import CannotIsolate
 from tools.suites.membership import problems
 from tools.suites.paths import path_problems
+from tools.suites.progress import Progress
 from tools.suites.runner import Result, Verdict, run_suite
 from tools.suites.schedule import CI_LIMIT_MINUTES, CI_MINUTES, plan_run, rotating_minutes
 from tools.tree import ROOT
@@ -33,14 +34,16 @@ def run_all(chosen: Sequence[Suite], root: Path, *, is_ci: bool) -> dict[str, Re
     """Run suites one after another, whatever fails. In CI, a suite that cannot run has failed."""
     deadline = time.monotonic() + CI_LIMIT_MINUTES * 60 if is_ci else math.inf
     print(f"suites to run, about {sum(suite.minutes for suite in chosen):.0f} min:", *(suite.name for suite in chosen))
-    results: dict[str, Result] = {}
+    results, progress = dict[str, Result](), Progress(root)
     for suite in chosen:
+        progress.forget(suite.name)
         print(f"\n== {suite.name}: {suite.command} ==", flush=True)
         limit_seconds = min((SLOWDOWN * suite.minutes + SPARE_MINUTES) * 60, deadline - time.monotonic())
         result = run_suite(suite, root, limit_seconds)
         if is_ci and result.verdict is Verdict.CANNOT_RUN:
             result = Result(Verdict.FAILED, f"{result.verdict}: {result.detail}", result.seconds)
         results[suite.name] = result
+        progress.record(suite.name, result)
         print(f"== {suite.name}: {result.verdict} ==", flush=True)
     return results
 
@@ -97,11 +100,14 @@ def main(argv: Sequence[str] | None = None, suites: Sequence[Suite] = SUITES, ro
     which.add_argument("--list", action="store_true", help="list the suites and when CI runs them")
     which.add_argument("--check", action="store_true", help="check that every test and package has a suite")
     parser.add_argument("--base", metavar="REVISION", help="choose by the changes since this commit (or set CI_BASE)")
+    parser.add_argument("--resume", action="store_true", help="skip the suites that have passed on this commit")
     options, by_name = parser.parse_args(argv), {suite.name: suite for suite in suites}
     if unknown := [name for name in options.names if name not in by_name]:
         parser.error(f"unknown suite {unknown[0]!r}; choose from {', '.join(by_name)}")
     if options.base and not (options.ci or options.plan):
         parser.error(f"--base {options.base} needs --ci or --plan")
+    if options.resume and (options.ci or options.plan or options.list or options.check):
+        parser.error("--resume can be combined only with names of suites")
     if options.list:
         for suite in suites:
             print(f"{suite.name:<16}{suite.minutes:4g} min  {WHEN_IN_CI[suite.in_ci]:<27}{suite.summary}")
@@ -110,6 +116,12 @@ def main(argv: Sequence[str] | None = None, suites: Sequence[Suite] = SUITES, ro
         return check(suites, root)
     chosen = [by_name[name] for name in dict.fromkeys(options.names)] or suites
     results: dict[str, Result] = {}
+    if options.resume:
+        if not (progress := Progress(root)).commit:
+            parser.error("--resume needs a git checkout without uncommitted changes")
+        results = {suite.name: result for suite in chosen if (result := progress.find(suite.name))}
+        chosen = [suite for suite in chosen if suite.name not in results]
+        print(f"passed earlier on commit {progress.commit[:8]}:", *results or ["none"])
     try:
         if options.ci or options.plan:
             chosen, results = plan_ci(suites, root, options.base or os.environ.get("CI_BASE", ""))

@@ -62,6 +62,14 @@ def read_changes(root: Path, base: str = "") -> Changes:
     return Changes(head, ages, extent)
 
 
+def find_clean_commit(root: Path) -> str:
+    """Return the hash of HEAD; empty if the checkout has other content, or is no git repository."""
+    try:
+        return "" if _git(root, "status", "--porcelain") else _git(root, "rev-parse", "HEAD").strip()
+    except (FileNotFoundError, subprocess.CalledProcessError):
+        return ""
+
+
 def list_files(root: Path) -> list[str]:
     """Return the files of a checkout that git does not ignore."""
     return _paths(root, "ls-files", "--cached", "--others", "--exclude-standard")

@@ -158,3 +158,36 @@ def test_ci_script_fails_if_setup_or_any_suite_fails(root, monkeypatch, setup, s
         (root / ".venv/bin" / name).chmod(0o755)
     monkeypatch.setenv("PATH", str(root / ".venv/bin"), prepend=":")
     assert subprocess.run([root / ".ci/run"], check=False).returncode == code
+
+
+def commit_all(root):
+    (root / ".gitignore").write_text("build\n")
+    git = "git add . && git -c user.name=test -c user.email=test@example.org commit -qm next --allow-empty"
+    subprocess.run(git, shell=True, cwd=root, check=True)
+
+
+def test_resumed_run_repeats_only_suites_that_have_not_passed_on_this_commit(run, root):
+    first, second = (Suite(name, "", f"echo {name} >>build/runs; [ ! -e build/{name} ]", 1) for name in "ab")
+    commit_all(root)
+    (root / "build").mkdir()
+    (root / "build/b").touch()
+    assert run("", first, second)[0] == 1
+    (root / "build/b").unlink()
+    assert run("--resume", first, second) == (0, ["a passed", "b passed", "suites: 2 passed, 0 failed"])
+    assert (root / "build/runs").read_text().split() == ["a", "b", "b"]
+    (root / "build/a").touch()
+    assert run("a", first, second)[0] == run("--resume", first, second)[0] == 1, "a later failure voids a pass"
+    commit_all(root)
+    run("--resume", first, second)
+    assert (root / "build/runs").read_text().split()[3:] == ["a", "a", "a", "b"]
+
+
+def test_pass_is_not_kept_if_the_checkout_changed_during_the_suite(run, root):
+    commit_all(root)
+    suite = long("echo run >>build/runs; touch changed")
+    assert run("", suite)[0] == 0
+    with pytest.raises(SystemExit):
+        run("--resume", suite)
+    (root / "changed").unlink()
+    run("--resume", suite)
+    assert (root / "build/runs").read_text().split() == ["run", "run"]
