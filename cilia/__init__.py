@@ -7,7 +7,7 @@ library.
 from functools import cache
 from os import PathLike
 
-__version__ = "0.1.0"
+__version__ = "0.4.0"
 
 if __name__ == "cilia":  # a build hook runs this file outside of its package
     from cilia.aliases import keep_old_modules

@@ -9,16 +9,14 @@ import shutil
 import subprocess
 import sys
 import tarfile
-import tomllib
 from pathlib import Path
 from tempfile import TemporaryDirectory
 from typing import NamedTuple
 
-import yaml
-
 from cilia import __version__
 from cilia.errors import Failure
 from tools.manylinux import make_portable
+from tools.package_contents import copy_chart
 from tools.tree import ROOT
 
 
@@ -31,31 +29,12 @@ class Packages(NamedTuple):
     chart: Path
 
 
-def check_versions(root: Path = ROOT) -> None:
-    """Check that the package and the chart have the library's version.
-
-    Raises:
-        Failure: One of them has another version.
-    """
-    chart = yaml.safe_load((root / "deploy/helm/cilia/Chart.yaml").read_text())
-    versions = {
-        "version in pyproject.toml": tomllib.loads((root / "pyproject.toml").read_text())["project"]["version"],
-        "version in Chart.yaml": chart["version"],
-        "appVersion in Chart.yaml": chart["appVersion"],
-    }
-    for place, version in versions.items():
-        if version != __version__:
-            raise Failure(f"{place} is {version}, but cilia/__init__.py has {__version__}")
-
-
 def build_packages(directory: Path) -> Packages:
     """Build all packages into a directory.
 
     Raises:
-        Failure: The versions differ.
         subprocess.CalledProcessError: A build failed.
     """
-    check_versions()
     directory, name = directory.resolve(), f"cilia-{__version__}"
     directory.mkdir(parents=True, exist_ok=True)
     sdist = _build("sdist", ROOT, directory)
@@ -64,8 +43,9 @@ def build_packages(directory: Path) -> Packages:
         sources, chart = Path(scratch, name), directory / f"{name}.tgz"
         cli = _build("wheel", sources / "packages/cli", directory)
         wheel = make_portable(_build("wheel", sources, Path(scratch)), directory)
+        commit = (sources / "cilia/COMMIT").read_text().strip()
         with tarfile.open(chart, "w:gz") as archive:
-            archive.add(sources / "deploy/helm/cilia", "cilia")
+            archive.add(copy_chart(sources, Path(scratch, "chart"), __version__, commit=commit), "cilia")
     return Packages(sdist, wheel, cli, chart)
 
 

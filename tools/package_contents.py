@@ -6,6 +6,7 @@ For the package ``cilia-cli``, it also adds the Python code of ``cilia``. The ho
 import os
 import re
 import runpy
+import shutil
 from collections.abc import Iterator
 from pathlib import Path
 from tempfile import TemporaryDirectory
@@ -14,8 +15,7 @@ from typing import Any, Final
 from hatchling.builders.hooks.plugin.interface import BuildHookInterface
 
 ROOT: Final = Path(__file__).resolve().parent.parent
-RESOURCES: Final = {"deploy/helm/cilia": "chart", "examples": "examples"}
-"""Directory of the source tree -> its name inside the installed library."""
+CHART: Final = "deploy/helm/cilia"
 
 
 def commit_of_build() -> str:
@@ -24,6 +24,19 @@ def commit_of_build() -> str:
     if not re.fullmatch(r"[\w.+-]{0,64}", given, re.ASCII):
         raise SystemExit(f"CILIA_COMMIT={given!r}: expected a commit hash, such as 36902125")
     return given or str(runpy.run_path(str(ROOT / "cilia/__init__.py"))["find_commit"]())
+
+
+def set_chart_versions(text: str, version: str, *, commit: str) -> str:
+    """Return a Chart.yaml with a version, whose images have the tag that tools/images gives."""
+    tag = f"{version}-{commit.replace('+', '_')}" if commit else version
+    return re.sub(r"(?m)^version: .*\nappVersion: .*$", f"version: {version}\nappVersion: {tag}", text)
+
+
+def copy_chart(root: Path, target: Path, version: str, *, commit: str) -> Path:
+    """Copy a tree's chart, and make it install the images of one commit."""
+    description = Path(shutil.copytree(root / CHART, target), "Chart.yaml")
+    description.write_text(set_chart_versions(description.read_text(), version, commit=commit))
+    return target
 
 
 def portable_files() -> Iterator[Path]:
@@ -43,11 +56,12 @@ class ContentsHook(BuildHookInterface[Any]):
         self._scratch = TemporaryDirectory()
         if version == "editable":
             return
-        stamp = Path(self._scratch.name, "COMMIT")
-        stamp.write_text(f"{commit_of_build()}\n")
+        stamp, commit = Path(self._scratch.name, "COMMIT"), commit_of_build()
+        stamp.write_text(f"{commit}\n")
         files = {stamp: "COMMIT"}
         if self.target_name == "wheel":
-            files |= {ROOT / source: target for source, target in RESOURCES.items()}
+            chart = copy_chart(ROOT, Path(self._scratch.name, "chart"), self.metadata.version, commit=commit)
+            files |= {chart: "chart", ROOT / "examples": "examples"}
         if is_cli:
             files |= {path: path.relative_to(ROOT / "cilia").as_posix() for path in portable_files()}
             files[ROOT / "LICENSE"] = "LICENSE"
@@ -55,5 +69,5 @@ class ContentsHook(BuildHookInterface[Any]):
         build_data["force_include"] |= {str(source): f"{library}/{target}" for source, target in files.items()}
 
     def finalize(self, version: str, build_data: dict[str, Any], artifact_path: str) -> None:
-        """Remove the temporary file with the commit."""
+        """Remove the temporary files."""
         self._scratch.cleanup()

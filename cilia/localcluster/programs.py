@@ -3,6 +3,7 @@
 import os
 import platform
 import re
+import shlex
 import shutil
 import subprocess
 import sys
@@ -15,14 +16,6 @@ from cilia.errors import Failure
 PACKAGES: Final = {"etcd": "etcd-server", "nats-server": "nats-server", "ip": "iproute2", "nsenter": "util-linux"}
 """Program -> its package in Debian and Ubuntu."""
 MIN_VERSIONS: Final = {"etcd": (3, 4), "nats-server": (2, 10)}
-_TRIXIE_SETUP: Final = r"""  cd /etc/apt
-  echo 'deb http://deb.debian.org/debian trixie main' \
-    >sources.list.d/trixie.list
-  printf 'Package: *\nPin: release n=trixie\nPin-Priority: 1\n' \
-    >preferences.d/trixie
-  apt-get update
-"""
-"""Makes Debian 13's packages available on request only. Each line fits into 80 columns."""
 _REMOTE_VARIABLES: Final = ("CILIA_NATS_", "CILIA_ETCD_", "CILIA_TLS", "CILIA_PKI", "CILIA_CONFIG")
 
 
@@ -88,8 +81,11 @@ def _install_advice(programs: list[str]) -> str:
     codename = ""
     with suppress(OSError):
         codename = platform.freedesktop_os_release().get("VERSION_CODENAME", "")
-    command = f"apt-get install {' '.join(PACKAGES[name] for name in programs)}"
-    if codename == "bookworm" and "nats-server" in programs:
-        command = command.replace("nats-server", "nats-server/trixie")
-        return f"Debian 12's nats-server is too old, so take that package from Debian 13:\n{_TRIXIE_SETUP}  {command}"
-    return f"On Debian and Ubuntu, run: {command}"
+    if codename != "bookworm" or "nats-server" not in programs:
+        return f"On Debian and Ubuntu, run: apt-get install {' '.join(PACKAGES[name] for name in programs)}"
+    directory, others = Path(sys.executable).parent, [PACKAGES[name] for name in programs if name != "nats-server"]
+    commands = [("apt-get", "install", *others)] if others else []
+    commands.append((str(directory / "cilia-fetch-nats"), str(directory)))
+    return "\n  ".join(
+        ("Debian 12's nats-server is too old, so fetch that of Debian 13. Run:", *map(shlex.join, commands))
+    )

@@ -18,6 +18,7 @@ from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from typing import Any, Final
 
+from cilia import __version__
 from laboratory.kubernetes.binaries import CACHE, PREFIX
 from laboratory.kubernetes.cluster import NAME, KubernetesCluster
 from laboratory.kubernetes.image_store import Runtime, open_store
@@ -29,7 +30,7 @@ from tests.compose.packages import PROGRAMS, prepare_programs
 from tools.tree import ROOT
 
 PROJECT: Final = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]
-VERSION: Final[str] = PROJECT["version"]
+VERSION: Final = __version__
 IMAGES: Final = ("cilia", "cilia-etcd", "cilia-nats")
 INPUTS: Final = ("Dockerfile", "requirements.lock", "deploy/on-change")
 """Files that the images depend on, but for those of the top layer."""

@@ -8,7 +8,7 @@ from zipfile import ZipFile
 
 import yaml
 
-from cilia import __version__
+from cilia import __version__, find_commit
 from laboratory.programs.environment import Environment
 
 
@@ -35,10 +35,12 @@ def test_the_cli_wheel_has_no_compiled_file(packages):
     assert [name for name in wheel.namelist() if wheel.read(name).startswith(b"\x7fELF")] == []
 
 
-def test_helm_chart_archive_version_equals_package_version(packages):
+def test_helm_chart_archive_has_the_package_version_and_installs_the_images_of_its_commit(packages):
     with tarfile.open(packages.chart) as archive:
         chart = yaml.safe_load(archive.extractfile("cilia/Chart.yaml"))
-    assert chart["version"] == chart["appVersion"] == __version__
+    assert (chart["version"], chart["appVersion"]) == (__version__, f"{__version__}-{find_commit()}")
+    for wheel, library in ((packages.wheel, "cilia"), (packages.cli, "cilia_cli/library/cilia")):
+        assert yaml.safe_load(ZipFile(wheel).read(f"{library}/chart/Chart.yaml")) == chart
 
 
 def test_source_build_error_shows_how_to_install_missing_compilers(packages, no_compiler, tmp_path):

@@ -51,7 +51,10 @@ def test_installed_package_reports_its_version_and_commit(installed, source):
 def test_package_ships_systemd_units_helm_chart_and_examples_but_no_test_helpers(installed):
     (site,) = installed.prefix.glob("lib/*/site-packages")
     assert files_in(installed.prefix / "share/cilia/systemd") == files_in(ROOT / "deploy/systemd")
-    assert files_in(site / "cilia/chart") == files_in(ROOT / "deploy/helm/cilia")
+    chart, commit = files_in(ROOT / "deploy/helm/cilia"), (site / "cilia/COMMIT").read_text().strip()
+    tag = f"appVersion: {__version__}".encode()
+    chart[Path("Chart.yaml")] = chart[Path("Chart.yaml")].replace(tag, tag + f"-{commit}".encode())
+    assert files_in(site / "cilia/chart") == chart
     assert files_in(site / "cilia/examples") == files_in(ROOT / "examples")
     assert not {"laboratory", "tests", "tools", "bench"} & {path.name for path in site.iterdir()}
 

@@ -2,7 +2,18 @@
 
 from typing import Final
 
-from tools.reference import asyncapi, commands, contracts, drop_reasons, helm_values, kinds, limits, metrics, settings
+from tools.reference import (
+    asyncapi,
+    chart,
+    commands,
+    contracts,
+    drop_reasons,
+    helm_values,
+    kinds,
+    limits,
+    metrics,
+    settings,
+)
 from tools.tree import ROOT
 
 DIRECTORY: Final = ROOT / "docs/reference"
@@ -30,4 +41,5 @@ if __name__ == "__main__":
     for file, page in render_pages().items():
         (DIRECTORY / file).write_text(page)
     asyncapi.FILE.write_text(asyncapi.render())
+    chart.FILE.write_text(chart.render())
     kinds.CHART_FILE.write_text(kinds.render_chart_file())

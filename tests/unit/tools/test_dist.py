@@ -1,24 +1,28 @@
 """One version and one commit for all packages and images."""
 
 import os
-import shutil
 import subprocess
 
 import pytest
+import yaml
 
 from cilia import __version__, find_commit
-from cilia.errors import Failure
-from tools.dist import check_versions
-from tools.package_contents import commit_of_build
+from tools.package_contents import commit_of_build, copy_chart
+from tools.reference import chart
 from tools.tree import ROOT
 
 
-def test_release_build_requires_same_version_in_all_packages(tmp_path):
-    check_versions()
-    shutil.copytree(ROOT / "deploy/helm", tmp_path / "deploy/helm")
-    (tmp_path / "pyproject.toml").write_text('[project]\nversion = "99"')
-    with pytest.raises(Failure, match=r"pyproject\.toml is 99"):
-        check_versions(tmp_path)
+def test_chart_has_the_librarys_version():
+    assert chart.FILE.read_text() == chart.render(), "run `make reference`"
+    assert yaml.safe_load(chart.FILE.read_text())["appVersion"] == __version__
+
+
+@pytest.mark.parametrize("commit", ["1234abcd", "1234abcd-dirty", "vendor+1", ""])
+def test_packaged_chart_installs_the_tag_that_the_same_commit_gives_the_images(make_images, tmp_path, commit):
+    copied = copy_chart(ROOT, tmp_path / "chart", __version__, commit=commit or find_commit.__wrapped__())
+    described = yaml.safe_load((copied / "Chart.yaml").read_text())
+    assert make_images(f"CILIA_COMMIT={commit}").stdout.splitlines()[3] == f"cilia:{described['appVersion']}"
+    assert described["version"] == __version__
 
 
 def test_build_commit_id_comes_from_commit_file_or_git_with_dirty_suffix(tmp_path):
@@ -67,10 +71,14 @@ def make_images(tmp_path):
 def test_versioned_container_images_are_pushed_only_on_request(make_images, push):
     names = {"cilia": "cilia", "etcd": "cilia-etcd", "nats": "cilia-nats"}
     tags = {stage: f"example.com/a/{name}:{__version__}" for stage, name in names.items()}
+    images = [*(f"{tag}-abc" for tag in tags.values()), *tags.values()]
     assert make_images("REGISTRY=example.com/a/", f"PUSH={push}").stdout.splitlines() == [
-        *(f"docker build --target {stage} --build-arg CILIA_COMMIT=abc --tag {tag} ." for stage, tag in tags.items()),
-        *(f"docker push {tag}" for tag in tags.values() if push),
-        *tags.values(),
+        *(
+            f"docker build --target {stage} --build-arg CILIA_COMMIT=abc --tag {tag} --tag {tag}-abc ."
+            for stage, tag in tags.items()
+        ),
+        *(f"docker push {image}" for image in images if push),
+        *images,
     ]
 
 
