@@ -103,10 +103,10 @@ def parse_bfd(output: str) -> dict[str, str]:
 
 
 def parse_routes(output: str) -> Iterator[ExportedRoute]:
-    """Parse ``show route export NAME all``."""
+    """Parse ``show route export NAME all``. BIRD 2 and BIRD 3 spell attributes differently."""
     for block in _split_blocks(output):
         if prefix := re.match(r"[0-9a-f.:]+/\d+", block):
             listed = re.findall(r"\((\d+(?:, ?\d+)+)\)", block)
-            preference = _find_field(block, r"BGP\.local_pref")
+            preference = _find_field(block, r"(?:BGP\.|bgp_)local_pref")
             communities = tuple(re.sub(", ?", ":", each) for each in listed)
             yield ExportedRoute(prefix[0], communities, int(preference) if preference else None)
