@@ -1,6 +1,7 @@
 """Minimal HTTP server for ``/healthz`` and ``/metrics``, for the kubelet and Prometheus.
 
-It serves one GET request per connection.
+It serves one GET request per connection. With TLS for metrics, the same port still serves
+``/healthz`` and ``/livez`` in plain HTTP, because the kubelet's probes have no client certificate.
 """
 
 import asyncio
@@ -12,10 +13,13 @@ from contextlib import asynccontextmanager, nullcontext
 from http import HTTPStatus
 
 from cilia.diagnostics.metrics import Metrics
+from cilia.diagnostics.metrics_tls import HANDSHAKE_BYTE, MetricsTls, TlsExchange
 
 log = logging.getLogger(__name__)
 
 REQUEST_SECONDS = 5.0
+MAX_HEAD_BYTES = 8192
+NO_TLS = MetricsTls()
 MAX_SCRAPE_LOAD = 0.25
 """Maximum fraction of the event loop's time that metrics scrapes may use."""
 TEXT_MIME = "text/plain; charset=utf-8"
@@ -40,9 +44,14 @@ class _ScrapeLimiter:
 
 
 async def serve_health(
-    listen: str, metrics: Metrics, unhealthy: Callable[[], str], unready: Callable[[], str] | None = None
+    listen: str,
+    metrics: Metrics,
+    unhealthy: Callable[[], str],
+    unready: Callable[[], str] | None = None,
+    *,
+    tls: MetricsTls = NO_TLS,
 ) -> None:
-    """Serve ``/healthz`` and ``/metrics`` until cancelled.
+    """Serve ``/healthz``, ``/livez`` and ``/metrics`` until cancelled.
 
     Args:
         listen: Address as ``host:port``. If it is empty, nothing is served.
@@ -54,14 +63,24 @@ async def serve_health(
         await asyncio.Event().wait()
     host, _, port = listen.rpartition(":")
     scrapes = _ScrapeLimiter()
+    tls.current_context()  # logs unusable files before the first scrape
 
     async def answer(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        write: Callable[[bytes], None]
         try:
             async with asyncio.timeout(REQUEST_SECONDS):
-                head = await reader.readuntil(b"\r\n\r\n")
+                first = await reader.readexactly(1)
+                if first != HANDSHAKE_BYTE:
+                    head, write = first + await reader.readuntil(b"\r\n\r\n"), writer.write
+                elif context := tls.current_context():
+                    exchange = TlsExchange(context, reader, writer)
+                    head, write = await exchange.read_head(MAX_HEAD_BYTES), exchange.write
+                else:
+                    raise ConnectionError("the client wants TLS, but no certificate is loaded")
+                shown = metrics if first == HANDSHAKE_BYTE or not tls.certificate_file else None
                 check = unready if unready and head.startswith(b"GET /healthz?rollout") else unhealthy
-                async with scrapes.take() if head.startswith(b"GET /metrics") else nullcontext():
-                    writer.write(_respond(head, metrics, check))
+                async with scrapes.take() if shown and head.startswith(b"GET /metrics") else nullcontext():
+                    write(_respond(head, shown, check))
                 await writer.drain()
         except (TimeoutError, asyncio.IncompleteReadError, asyncio.LimitOverrunError, OSError) as error:
             log.debug("dropped a health request: %s", error)
@@ -69,19 +88,24 @@ async def serve_health(
         finally:
             writer.close()
 
-    server = await asyncio.start_server(answer, host.strip("[]"), int(port), limit=8192)
+    server = await asyncio.start_server(answer, host.strip("[]"), int(port), limit=MAX_HEAD_BYTES)
     async with server:
         await server.serve_forever()
 
 
-def _respond(head: bytes, metrics: Metrics, unhealthy: Callable[[], str]) -> bytes:
+def _respond(head: bytes, metrics: Metrics | None, unhealthy: Callable[[], str]) -> bytes:
+    """Return the response to a request. ``metrics`` is None if this client may not read them."""
     method, _, rest = head.partition(b" ")
     path = rest.partition(b" ")[0].partition(b"?")[0]
     match (method, path):
-        case (b"GET", b"/metrics") if _prefers_openmetrics(head):
+        case (b"GET", b"/metrics") if metrics and _prefers_openmetrics(head):
             return http_response(HTTPStatus.OK, OPENMETRICS_MIME, metrics.openmetrics())
-        case (b"GET", b"/metrics"):
+        case (b"GET", b"/metrics") if metrics:
             return http_response(HTTPStatus.OK, PROMETHEUS_MIME, metrics.prometheus())
+        case (b"GET", b"/metrics"):
+            return http_response(HTTPStatus.FORBIDDEN, TEXT_MIME, b"metrics need TLS; use https on this port\n")
+        case (b"GET", b"/livez"):
+            return http_response(HTTPStatus.OK, TEXT_MIME, b"ok\n")
         case (b"GET", b"/healthz"):
             reason = unhealthy()
             status = HTTPStatus.SERVICE_UNAVAILABLE if reason else HTTPStatus.OK

@@ -10,10 +10,9 @@ from collections.abc import Iterator, Mapping
 from contextlib import AbstractContextManager, contextmanager, nullcontext
 from typing import TYPE_CHECKING, Final
 
-from msgspec import Struct
-
 from cilia.diagnostics.logs import COMPONENT
 from cilia.diagnostics.metrics import Metrics
+from cilia.diagnostics.metrics_tls import MetricsTls
 from cilia.errors import BadConfig
 
 if TYPE_CHECKING:
@@ -25,7 +24,7 @@ EXPORT_SECONDS: Final = 5.0
 """Timeout of an export to the collector, including the last export at shutdown."""
 
 
-class TelemetryConfig(Struct, frozen=True, kw_only=True):
+class TelemetryConfig(MetricsTls, frozen=True, kw_only=True):
     """Metrics, traces and the health check."""
 
     otlp_endpoint: str = ""
@@ -39,11 +38,12 @@ class TelemetryConfig(Struct, frozen=True, kw_only=True):
     metrics_seconds: float = 15.0
     """Interval at which metrics are exported to the collector."""
     listen: str = ""
-    """Address that serves ``/metrics`` and ``/healthz`` without authentication, as ``host:port``.
-    If empty, they are not served.
+    """Address that serves ``/metrics`` and ``/healthz``, as ``host:port``. If empty, they are not
+    served. Without ``telemetry.client_ca_file``, any client may read the metrics.
     """
 
     def __post_init__(self) -> None:
+        MetricsTls.__post_init__(self)
         if not self.metrics_seconds > 0:
             seconds = str(self.metrics_seconds)
             raise BadConfig("telemetry.metrics_seconds", seconds, source="configuration", reason="must be above 0")

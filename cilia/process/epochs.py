@@ -14,6 +14,7 @@ from cilia.concurrency.cancellation import CLEANUP_SECONDS, cancel_all
 from cilia.configuration.servers_file import ServersFile
 from cilia.diagnostics.health import serve_health
 from cilia.diagnostics.metrics import Metrics
+from cilia.diagnostics.telemetry import TelemetryConfig
 from cilia.errors import BadConfig, BadInput, Failure
 from cilia.process.heap import free_frozen_garbage
 from cilia.process.hosting import HOST, Host, open_stop_event
@@ -36,7 +37,7 @@ def per_epoch(run: Callable[[C], Awaitable[None]]) -> Callable[[C], Awaitable[No
             file = ServersFile(config.nats.servers_file)
             while True:
                 with file.one_epoch():
-                    await _Epoch(file, stop, config.telemetry.listen).run(partial(run, config))
+                    await _Epoch(file, stop, config.telemetry).run(partial(run, config))
                 if stop.is_set() or not file.is_fenced:
                     return
                 file = ServersFile(file.path)
@@ -48,11 +49,12 @@ def per_epoch(run: Callable[[C], Awaitable[None]]) -> Callable[[C], Awaitable[No
 class _Epoch:
     """One run of a component. Until the component has started, this answers its health probes."""
 
-    def __init__(self, file: ServersFile, stop: asyncio.Event, listen: str) -> None:
+    def __init__(self, file: ServersFile, stop: asyncio.Event, telemetry: TelemetryConfig) -> None:
         self._file, self._stop, self._host = file, stop, HOST.get()
         self._problem = ""
         self._has_started = False
-        self._health = asyncio.create_task(serve_health(listen, Metrics(), lambda: self._problem), name="health")
+        serving = serve_health(telemetry.listen, Metrics(), lambda: self._problem, tls=telemetry)
+        self._health = asyncio.create_task(serving, name="health")
 
     async def run(self, component: Callable[[], Awaitable[None]]) -> None:
         """Run the component until the epoch ends or the process stops."""

@@ -104,7 +104,9 @@ class Replica:
                     "leadership": lambda: publish_while_elected(election, self.publishers),
                     "vitals": self.resources.checks.run,
                     "expectations": self._check_for_restore,
-                    "health": lambda: serve_health(telemetry.listen, self.metrics, self._degraded_reason),
+                    "health": lambda: serve_health(
+                        telemetry.listen, self.metrics, self._degraded_reason, tls=telemetry
+                    ),
                 },
                 stop=self.resources.stop,
             )
@@ -160,7 +162,7 @@ class Replica:
             self.unreadable.sample() if self.unreadable else (),
             BUILD,
             self.agent_builds() if election.leading else (),
-            (*self.warnings(), *unsaved),
+            (*self.warnings(), *unsaved, *config.telemetry.tls_warnings()),
             is_recovering=self.resources.mirror.barrier.is_recovering,
             awaited=self.awaited() if election.leading else {},
             expects_hubble=self.expects_hubble,

@@ -31,7 +31,9 @@ async def run(config: Config, components: Sequence[Component]) -> None:
         runners = [Runner(each, stop) for each in components]
         metrics = CombinedMetrics(runners)
         loops: dict[str, Loop] = {
-            "health": lambda: serve_health(config.telemetry.listen, metrics, lambda: find_problems(runners))
+            "health": lambda: serve_health(
+                config.telemetry.listen, metrics, lambda: find_problems(runners), tls=config.telemetry
+            )
         }
         tasks = [asyncio.create_task(each.run(), name=each.name) for each in runners]
         for task in tasks:

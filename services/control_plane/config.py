@@ -7,18 +7,19 @@ from typing import Final
 from msgspec import Struct
 
 from cilia.diagnostics.logs import LogConfig
+from cilia.diagnostics.metrics_tls import MetricsTls
 from cilia.errors import BadConfig
 
 REQUIRED: Final = ("ipam", "identity", "policy", "loadbalancer", "recorder", "operator")
 COMPONENTS: Final = (*REQUIRED, "kubernetes", "mesh", "hubble")
 
 
-class ProcessTelemetry(Struct, frozen=True, kw_only=True):
+class ProcessTelemetry(MetricsTls, frozen=True, kw_only=True):
     """Metrics and the health check of the whole process."""
 
     listen: str = ""
-    """Address that serves ``/metrics`` and ``/healthz`` of all components together, without
-    authentication, as ``host:port``. If empty, they are not served.
+    """Address that serves ``/metrics`` and ``/healthz`` of all components together, as
+    ``host:port``. If empty, they are not served.
     """
 
 

@@ -126,6 +126,11 @@ def _explain_unknown(flag: str, selected: Sequence[str], known: set[str]) -> str
 def _check_listeners(config: Config, components: Sequence[Component]) -> None:
     users = {config.telemetry.listen: "the process"}
     for each in components:
+        for name in ("certificate_file", "client_ca_file") if config.telemetry.listen else ():
+            if (path := getattr(each.config.telemetry, name)) and not getattr(config.telemetry, name):
+                source = each.config.sources.by_setting[f"telemetry.{name}"]
+                reason = f"the process would serve the metrics of {each.name} without it; set it for all components"
+                raise BadConfig(f"telemetry.{name}", path, source=source, reason=reason)
         address = each.config.telemetry.listen
         if address and (other := users.setdefault(address, each.name)) != each.name:
             source = each.config.sources.by_setting[_LISTEN]

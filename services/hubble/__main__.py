@@ -54,7 +54,8 @@ async def run(config: Config) -> None:
             return "" if nodes.complete or relay.agents.nodes() else "the node list has not been received yet"
 
         def warnings() -> tuple[str, ...]:
-            return *(text for each in history.databases for text in each.warnings()), *otlp.warnings()
+            of_history = (text for each in history.databases for text in each.warnings())
+            return *of_history, *otlp.warnings(), *config.telemetry.tls_warnings()
 
         api = hubble_api(relay, config.cluster, ailment, is_secure=bool(config.nats.credentials))
         loops: dict[str, Loop] = {
@@ -66,7 +67,7 @@ async def run(config: Config) -> None:
             "requests": lambda: serve(bus, "hubble", history.calls),
             "own calls": lambda: serve_alone(bus, "hubble", _replica_calls(config, metrics, ailment, warnings)),
             "discovery": DiscoveryResponder(bus, "hubble", cluster=config.cluster, replica=config.replica).run,
-            "health": lambda: serve_health(config.telemetry.listen, metrics, ailment),
+            "health": lambda: serve_health(config.telemetry.listen, metrics, ailment, tls=config.telemetry),
         }
         loops |= page_loops(config.web, Session(bus, config.cluster), relay, config.nats)
         report_started(metrics, ailment)

@@ -9,6 +9,7 @@ from msgspec import NODEFAULT
 
 from cilia.configuration.config import Group, groups_of, old_settings_of
 from cilia.configuration.descriptions import describe_default, describe_value
+from cilia.diagnostics.metrics_tls import MetricsTls
 from tools.reference.markdown import links, table
 from tools.tree import ROOT
 
@@ -47,7 +48,7 @@ def render() -> Iterator[str]:
             yield f"This program takes the settings of {links([first])}."
             continue
         top, *groups = groups_of(config)
-        used = {group.name: group for group in groups if group.name in _SHARED_GROUPS}
+        used = {each.name: each for each in groups if each.name in _SHARED_GROUPS and each.struct is not MetricsTls}
         shared |= used
         yield from _group(top)
         yield f"It also has these shared settings: {links(used)}."

@@ -23,6 +23,7 @@ from cilia.migration.values.implied import (
     convert_redirects,
     convert_secrets,
 )
+from cilia.migration.values.metrics_tls import convert_metrics_tls
 from cilia.migration.values.pods import convert_pods
 from cilia.migration.values.readers import boolean, label_rules, matching, number, one_of, read_list
 from cilia.migration.values.unmanaged_pods import convert_unmanaged_pods
@@ -98,6 +99,7 @@ def convert(installation: Installation, objects: Sequence[Field] = (), pod_netwo
         convert_dns,
         convert_gateways,
         convert_pods,
+        convert_metrics_tls,
     ):
         step(to)
     for key in installation.given:

@@ -45,6 +45,11 @@ def matching(pattern: str, wanted: str) -> Callable[[Value], str]:
     return read
 
 
+def object_name(value: Value) -> str:
+    """Read the name of a Secret or a ConfigMap."""
+    return matching(r"[a-z0-9]([-.a-z0-9]{0,251}[a-z0-9])?", "the name of an object")(value)
+
+
 def number(low: int, high: int, *, or_zero: bool = False) -> Callable[[Value], int]:
     """Return a reader of a whole number in a range."""
 

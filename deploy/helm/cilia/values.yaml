@@ -503,8 +503,25 @@ issuer:
   # Resource requests and limits of the issuer.
   resources: *small
 
-# Scraping of Cilia's metrics by the Prometheus Operator.
+# Scraping of Cilia's metrics by Prometheus.
 prometheus:
+  # TLS for the metrics of the agents and the control plane (docs/reference/monitoring.md).
+  tls:
+    # Serve `/metrics` only over TLS.
+    enabled: false
+    # Secret in Cilia's namespace with `tls.crt` and `tls.key`. If empty, Helm generates the Secret
+    # `cilia-metrics-tls`, with a certificate for the name `metrics.cilia.io`.
+    existingSecret: ""
+    mtls:
+      # Require a client certificate.
+      enabled: false
+      # ConfigMap in Cilia's namespace with the authorities of client certificates. If empty, they
+      # are `ca.crt` in `existingSecret`.
+      name: ""
+      # Key of the authorities in that ConfigMap.
+      key: ca.crt
+      # `name` refers to a Secret instead of a ConfigMap.
+      useSecret: false
   serviceMonitor:
     # Create a ServiceMonitor, and a headless Service for each component. The ServiceMonitor CRD must
     # exist.
@@ -521,6 +538,9 @@ prometheus:
     relabelings: []
     # Rules that relabel or drop samples.
     metricRelabelings: []
+    # The endpoint's `tlsConfig`, which also selects HTTPS. With a generated certificate, `ca` and
+    # `serverName` have defaults.
+    tlsConfig: {}
 
 # Replace all components with a DaemonSet that removes Cilia from each node. Pods lose their
 # network, and etcd's data is deleted. `cilia uninstall` sets this before it uninstalls the release.

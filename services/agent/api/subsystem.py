@@ -29,6 +29,14 @@ from services.agent.security.policy.subsystem import PolicySubsystem
 from services.agent.subsystem import Subsystem
 
 
+class _MetricsTls(Subsystem):
+    def __init__(self, config: Config) -> None:
+        self._telemetry = config.telemetry
+
+    def warnings(self) -> tuple[str, ...]:
+        return self._telemetry.tls_warnings()
+
+
 class ApiSubsystem(Subsystem):
     """The agent's servers: unix socket, NATS and HTTP."""
 
@@ -48,7 +56,7 @@ class ApiSubsystem(Subsystem):
         self._config, self._bus, self._metrics = config, node.bus, metrics
         live = (setting for each in subsystems for setting in each.live_settings())
         settings = RunningSettings(config.node, config, live, OWN_SETTINGS)
-        self._status = status = StatusCollector(config, node, endpoints, subsystems, settings)
+        self._status = status = StatusCollector(config, node, endpoints, [*subsystems, _MetricsTls(config)], settings)
         self._why_unready = Readiness(subsystems).why_unready
         status.register_metrics(metrics)
         entries = {name: read for each in subsystems for name, read in each.map_entries().items()}
@@ -71,9 +79,11 @@ class ApiSubsystem(Subsystem):
 
     def loops(self) -> dict[str, Loop]:
         """Return one loop for each server."""
-        listen = self._config.telemetry.listen
+        telemetry, unhealthy = self._config.telemetry, self._status.degraded_reason
         return {
             "socket": self._socket.run,
             "calls": lambda: serve_node(self._bus, self._config.node, self._calls),
-            "health": lambda: serve_health(listen, self._metrics, self._status.degraded_reason, self._why_unready),
+            "health": lambda: serve_health(
+                telemetry.listen, self._metrics, unhealthy, self._why_unready, tls=telemetry
+            ),
         }

@@ -28,7 +28,7 @@ async def run(config: Config) -> None:
             "etcd": issuer.sync_etcd_users,
             "etcd members": issuer.sync_etcd_members,
             "requests": EnrolmentServer(client, config, issuer).serve,
-            "health": lambda: serve_health(config.health, metrics, ailment),
+            "health": lambda: serve_health(config.health, metrics, ailment, tls=config.telemetry),
         }
         await supervise(loops, stop=stop)
 

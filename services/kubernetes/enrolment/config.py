@@ -5,6 +5,7 @@ from pathlib import Path
 from msgspec import Struct
 
 from cilia.diagnostics.logs import LogConfig
+from cilia.diagnostics.metrics_tls import MetricsTls
 from services.kubernetes.api.config import ApiConfig
 
 
@@ -38,4 +39,5 @@ class Config(Struct, frozen=True, kw_only=True):
     refresh_seconds: float = 60.0
     """Interval at which the issuer checks and updates the Secrets and etcd's users."""
     api: ApiConfig = ApiConfig()
+    telemetry: MetricsTls = MetricsTls()
     log: LogConfig = LogConfig()

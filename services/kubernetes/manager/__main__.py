@@ -40,7 +40,7 @@ async def run(config: Config) -> None:
             "servers": local.run,
             "leader": lambda: lead_when_elected(context),
             "hand-over": stop_after_hand_over,
-            "health": lambda: serve_health(config.health, metrics, local.problem),
+            "health": lambda: serve_health(config.health, metrics, local.problem, tls=config.telemetry),
         }
         await supervise(loops, stop=stop)
 

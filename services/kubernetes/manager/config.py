@@ -8,6 +8,7 @@ from msgspec import Struct
 from cilia.contracts.principals import Role
 from cilia.contracts.servers import Servers
 from cilia.diagnostics.logs import LogConfig
+from cilia.diagnostics.metrics_tls import MetricsTls
 from cilia.errors import BadConfig
 from cilia.kvstore import EtcdConfig
 from services.kubernetes.api.config import ApiConfig
@@ -52,6 +53,7 @@ class Config(Struct, frozen=True, kw_only=True):
     """How long the nodes of etcd's majority must be unreachable or deleted before a rebuild."""
     ports: Ports = Ports()
     api: ApiConfig = ApiConfig()
+    telemetry: MetricsTls = MetricsTls()
     log: LogConfig = LogConfig()
 
     def __post_init__(self) -> None:

@@ -3,12 +3,13 @@ they start.
 """
 
 import json
-from importlib import import_module, metadata
+from importlib import import_module
 from pathlib import Path
 
 import pytest
 import yaml
 
+from cilia import __version__
 from cilia.commands.kubernetes.release import chart
 from cilia.configuration.config import load, settings_of
 from cilia.contracts.principals import ELECTED
@@ -26,6 +27,7 @@ EVERYTHING = values(
     serviceNetworks=["10.96.0.0/16", "fd00:96::/112"],
     etcd={"quotaBytes": 8 << 30},
     hubbleExport={"enabled": True},
+    prometheus={"tls": {"enabled": True, "mtls": {"enabled": True, "name": "scrapers"}}},
     policySecrets=["default/a", "kube-public/*"],
     settings={"log.level": "debug"},
     agent={
@@ -281,4 +283,4 @@ def test_helm_upgrade_must_keep_cluster_name_and_etcd_member_majority(apiserver:
 
 def test_helm_chart_version_equals_package_version() -> None:
     described = yaml.safe_load(Path(chart(), "Chart.yaml").read_text())
-    assert described["version"] == described["appVersion"] == metadata.version("cilia")
+    assert described["version"] == described["appVersion"] == __version__

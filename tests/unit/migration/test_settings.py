@@ -37,7 +37,7 @@ def names(*patterns: str) -> str:
         "envoy: {enabled: false, xffNumTrustedHopsL7PolicyIngress: 1}",
         "egressMasqueradeInterfaces: eth0",
         "clustermesh: {useAPIServer: true}",
-        "hubble: {metrics: {tls: {enabled: true}}}",
+        "hubble: {metrics: {dynamic: {enabled: true}}}",
         "gatewayAPI: {enabled: true, hostNetwork: {enabled: true}}",
         "ingressController: {enabled: true, service: {secureNodePort: 30443}}",
     ],

@@ -100,6 +100,8 @@ _OPTIONS: Final = (
     "hubble.relay: prometheus.serviceMonitor.* service.nodePort sortBufferDrainTimeout sortBufferLenMax",
     "hubble.ui: baseUrl service.annotations.* service.labels.* service.nodePort",
     "hubble.ui.ingress: annotations.* className hosts labels.* tls",
+    f"hubble.metrics.tls.server: {_CERTIFICATE} mtls.enabled mtls.key mtls.name mtls.useSecret",
+    "operator.prometheus.tls.server: existingSecret mtls.enabled",
     "hubble-metrics-server-tls-cert-file hubble-metrics-server-tls-client-ca-files",
     "hubble-metrics-server-tls-key-file operator-prometheus-tls-cert-file operator-prometheus-tls-key-file",
     "operator-prometheus-tls-client-ca-files encryption.type etcd: endpoints ssl",
@@ -112,9 +114,9 @@ _OF_MISSING_FEATURES: Final = (
     "it configures a component that Cilia does not have; the finding about its switch applies",
     # The one exception to listing each option: these are unused, or their switch has a finding.
     "alibabacloud.* azure.* datapathPlugins.* eni.* envoyConfig.* l2podAnnouncements.* nodeinit.*",
-    "vtep.* authentication.mutual.spire.* operator.prometheus.tls.* encryption: ipsec.* ztunnel.*",
+    "vtep.* authentication.mutual.spire.* encryption: ipsec.* ztunnel.*",
     "gatewayAPI.hostNetwork.* ingressController.hostNetwork.* clustermesh: apiserver.* config.* mcsapi.*",
-    "hubble: export.dynamic.* metrics.dynamic.* metrics.tls.*",
+    "hubble: export.dynamic.* metrics.dynamic.*",
 )
 UNNEEDED: Final = read_notes(
     Support.UNCHANGED,

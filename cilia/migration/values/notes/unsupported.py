@@ -115,10 +115,6 @@ _OPERATION: Final = (
         "kubeConfigPath k8sServiceHostRef: key name",
     ),
     (
-        "metrics are served without TLS and authentication",
-        "hubble.metrics.tls.enabled=false operator.prometheus.tls.enabled=false",
-    ),
-    (
         "Cilia has one flow export for each node; move one entry to hubbleExport, see docs/guides/export.md",
         "hubble.export.dynamic.enabled=false hubble-flowlogs-config-path",
     ),

@@ -55,7 +55,7 @@
   {{- end }}
   {{- $_ := set $own "hubble_export.file_path" (include "cilia.exportPath" .) }}
 {{- end }}
-{{- include "cilia.environment" (list (include "cilia.busSettings" . | fromJson) $own .Values.settings .Values.agent.settings) }}
+{{- include "cilia.environment" (list (include "cilia.busSettings" . | fromJson) (include "cilia.metricsSettings" . | fromJson) $own .Values.settings .Values.agent.settings) }}
 {{- end }}
 
 {{/* File of the flow export. An upgrade with --reuse-values may lack the default of values.yaml. */}}

@@ -53,6 +53,7 @@ spec:
             {{- end }}
             - {name: tmp, mountPath: /tmp}
             {{- if $usesApi }}{{ include "cilia.apiMount" .root | nindent 12 }}{{ end }}
+            {{- include "cilia.metricsMounts" .root | indent 12 }}
             {{- include "cilia.serversMount" .root | nindent 12 }}
             {{- include "cilia.items" $values.extraVolumeMounts | indent 12 }}
       volumes:
@@ -61,6 +62,7 @@ spec:
         {{- end }}
         - {name: tmp, emptyDir: {}}
         {{- if $usesApi }}{{ include "cilia.apiVolumes" .root | nindent 8 }}{{ end }}
+        {{- include "cilia.metricsVolumes" .root | indent 8 }}
         {{- include "cilia.serversVolume" .root | nindent 8 }}
         {{- include "cilia.items" $values.extraVolumes | indent 8 }}
 ---

@@ -104,11 +104,15 @@ capabilities: {drop: [ALL], add: {{ toJson . }}}
 {{- end }}
 
 {{/*
-Probes of a component; takes its port. /healthz fails while NATS or etcd is down, and a restart would not fix
-that. The liveness probe therefore uses /metrics, which only needs a responsive event loop.
+Probes of a component; takes (list $ port). /healthz fails while NATS or etcd is down, and a restart would not fix
+that. The liveness probe therefore only needs a responsive event loop. It uses /livez if /metrics may need TLS, and
+otherwise /metrics, because the images of older releases have no /livez.
 */}}
 {{- define "cilia.probes" -}}
-ports: [{name: metrics, containerPort: {{ . }}}]
+{{- $values := (first .).Values }}
+{{- $own := toJson (list $values.settings $values.agent.settings $values.services) }}
+{{- $hasTls := or (include "cilia.metricsSecret" (first .)) (regexMatch "telemetry[._]certificate_file" $own) -}}
+ports: [{name: metrics, containerPort: {{ last . }}}]
 readinessProbe: {httpGet: {path: /healthz, port: metrics}, periodSeconds: 3, timeoutSeconds: 3, failureThreshold: 5}
-livenessProbe: {httpGet: {path: /metrics, port: metrics}, periodSeconds: 30, timeoutSeconds: 10, failureThreshold: 6}
+livenessProbe: {httpGet: {path: {{ if $hasTls }}/livez{{ else }}/metrics{{ end }}, port: metrics}, periodSeconds: 30, timeoutSeconds: 10, failureThreshold: 6}
 {{- end }}

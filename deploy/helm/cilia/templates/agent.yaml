@@ -75,7 +75,7 @@ spec:
           env: {{- include "cilia.agentEnvironment" . | nindent 12 }}
             - {name: NODE_ADDRESSES, valueFrom: {fieldRef: {fieldPath: status.hostIPs}}}
           # With this query, the agent is ready from the moment that its health probes have passed.
-          {{- include "cilia.probes" .Values.agent.port | replace "/healthz" (quote "/healthz?rollout") | nindent 10 }}
+          {{- include "cilia.probes" (list . .Values.agent.port) | replace "/healthz" (quote "/healthz?rollout") | nindent 10 }}
           resources: {{ toJson .Values.agent.resources }}
           securityContext: {{- include "cilia.agentContext" . | nindent 12 }}
           volumeMounts:
@@ -90,6 +90,7 @@ spec:
             - {name: enrolment, mountPath: /enrolment, readOnly: true}
             {{- end }}
             {{- if $findsApiServer }}{{ include "cilia.apiMount" . | nindent 12 }}{{ end }}
+            {{- include "cilia.metricsMounts" . | indent 12 }}
             {{- include "cilia.serversMount" . | nindent 12 }}
             {{- include "cilia.items" .Values.agent.extraVolumeMounts | indent 12 }}
         {{- if .Values.controlPlane }}
@@ -119,6 +120,7 @@ spec:
               - serviceAccountToken: {path: token, audience: cilia-issuer, expirationSeconds: 3600}
               - secret: {name: cilia-trust}
         {{- if $findsApiServer }}{{ include "cilia.apiVolumes" . | nindent 8 }}{{ end }}
+        {{- include "cilia.metricsVolumes" . | indent 8 }}
         {{- include "cilia.serversVolume" . | nindent 8 }}
         {{- include "cilia.items" .Values.agent.extraVolumes | indent 8 }}
 {{- end }}

@@ -12,6 +12,9 @@
 {{- if not (or .Values.ipam.ipv4 .Values.ipam.ipv6) }}
   {{- fail "ipam.ipv4 and ipam.ipv6 are both empty: set at least one pod network" }}
 {{- end }}
+{{- if and (((.Values.prometheus).tls).mtls).enabled (not .Values.prometheus.tls.enabled) }}
+  {{- fail "prometheus.tls.mtls.enabled needs prometheus.tls.enabled" }}
+{{- end }}
 {{- include "cilia.checkEncryption" (.Values.encryption | default dict) }}
 {{- /*
 admission.yaml enforces the following rules under every tool. Helm also checks them for a pinned installation,

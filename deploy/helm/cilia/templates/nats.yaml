@@ -92,8 +92,8 @@ spec:
             "nats_urls" (get (include "cilia.busSettings" . | fromJson) "nats.urls")
             "etcd_endpoints" (include "cilia.etcdEndpoints" .)
           }}
-          env: {{- include "cilia.environment" (list $settings (include "cilia.apiSettings" . | fromJson)) | nindent 12 }}
-          {{- include "cilia.probes" .Values.issuer.port | nindent 10 }}
+          env: {{- include "cilia.environment" (list $settings (include "cilia.apiSettings" . | fromJson) (include "cilia.metricsSettings" . | fromJson)) | nindent 12 }}
+          {{- include "cilia.probes" (list . .Values.issuer.port) | nindent 10 }}
           resources: {{ toJson .Values.issuer.resources }}
           securityContext: {{- include "cilia.confined" list | nindent 12 }}
           volumeMounts:
@@ -101,7 +101,9 @@ spec:
             - {name: keeper, mountPath: /pki/keeper}
             - {name: account, mountPath: /var/run/secrets/kubernetes.io/serviceaccount, readOnly: true}
             {{- include "cilia.apiMount" . | nindent 12 }}
+            {{- include "cilia.metricsMounts" . | indent 12 }}
       volumes:
+        {{- include "cilia.metricsVolumes" . | indent 8 }}
         {{- include "cilia.apiVolumes" . | nindent 8 }}
         - {name: config, configMap: {name: cilia-nats}}
         - {name: nats, emptyDir: {medium: Memory}}

@@ -83,13 +83,13 @@ spec:
           }}
           {{- with .Values.etcd.rebuildSeconds }}{{ $_ := set $settings "rebuild_seconds" . }}{{ end }}
           {{- /* The scheduler of older Kubernetes releases ignores the ports of sidecars, so all stand here. */}}
-          {{- $probes := include "cilia.probes" .Values.issuer.port | fromYaml }}
+          {{- $probes := include "cilia.probes" (list . .Values.issuer.port) | fromYaml }}
           {{- range $name, $port := pick $ports "nats" "natsRoutes" "issuer" "etcd" "etcdPeers" }}
             {{- $_ := set $settings (printf "ports.%s" (snakecase $name)) $port }}
             {{- $_ := set $probes "ports" (append $probes.ports (dict "name" (kebabcase $name) "containerPort" $port)) }}
           {{- end }}
           {{- $_ := set $probes.livenessProbe "terminationGracePeriodSeconds" 1 }}
-          env: {{- include "cilia.environment" (list $settings (include "cilia.apiSettings" . | fromJson)) | nindent 12 }}
+          env: {{- include "cilia.environment" (list $settings (include "cilia.apiSettings" . | fromJson) (include "cilia.metricsSettings" . | fromJson)) | nindent 12 }}
             - {name: CILIA_REPLICA, valueFrom: {fieldRef: {fieldPath: metadata.name}}}
           {{- toYaml $probes | nindent 10 }}
           resources: {{ toJson .Values.issuer.resources }}
@@ -103,7 +103,9 @@ spec:
             - {name: keeper, mountPath: /pki/keeper}
             - {name: account, mountPath: /var/run/secrets/kubernetes.io/serviceaccount, readOnly: true}
             {{- include "cilia.apiMount" . | nindent 12 }}
+            {{- include "cilia.metricsMounts" . | indent 12 }}
       volumes:
+        {{- include "cilia.metricsVolumes" . | indent 8 }}
         {{- include "cilia.apiVolumes" . | nindent 8 }}
         - {name: data, hostPath: {path: {{ .Values.etcd.path | quote }}, type: DirectoryOrCreate}}
         - {name: etcd, emptyDir: {medium: Memory}}

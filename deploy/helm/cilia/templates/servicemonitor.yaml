@@ -1,5 +1,22 @@
 {{- if and ((.Values.prometheus).serviceMonitor).enabled (not .Values.cleanup) }}
 {{- $monitor := .Values.prometheus.serviceMonitor }}
+{{- $tlsConfig := $monitor.tlsConfig | default dict | deepCopy }}
+{{- with include "cilia.metricsSecret" . }}
+  {{- $tls := $.Values.prometheus.tls }}
+  {{- $isBeside := has ($monitor.namespace | default "") (list "" $.Release.Namespace) }}
+  {{- if not $tls.existingSecret }}
+    {{- $tlsConfig = merge $tlsConfig (dict "serverName" "metrics.cilia.io") }}
+    {{- if and $isBeside (not (or $tlsConfig.ca $tlsConfig.caFile)) }}
+      {{- $_ := set $tlsConfig "ca" (dict "secret" (dict "name" . "key" "ca.crt")) }}
+    {{- end }}
+  {{- end }}
+  {{- if not (or $tlsConfig.insecureSkipVerify $tlsConfig.ca $tlsConfig.caFile (and $tls.existingSecret $tlsConfig.serverName)) }}
+    {{- fail "prometheus.serviceMonitor.tlsConfig: Prometheus could not verify the certificate for metrics; set ca and serverName" }}
+  {{- end }}
+  {{- if and ($tls.mtls).enabled (not (or $tlsConfig.cert $tlsConfig.certFile)) }}
+    {{- fail "prometheus.serviceMonitor.tlsConfig: prometheus.tls.mtls requires a client certificate; set cert and keySecret" }}
+  {{- end }}
+{{- end }}
 {{- $names := list "agent" (ternary "server" "nats" (not .Values.controlPlane)) }}
 {{- if include "cilia.isSingleProcess" . }}
   {{- $names = append $names "control-plane" }}
@@ -36,6 +53,10 @@ spec:
     # A metric's own labels, such as `service`, must win over those of the target.
     - port: metrics
       honorLabels: true
+      {{- with $tlsConfig }}
+      scheme: https
+      tlsConfig: {{ toJson . }}
+      {{- end }}
       {{- range $key, $value := pick $monitor "interval" "relabelings" "metricRelabelings" }}
       {{- if $value }}
       {{ $key }}: {{ toJson $value }}

@@ -66,13 +66,13 @@
     {{- if dig "enabled" true $service }}
       {{- $bus := include "cilia.busSettings" $ | fromJson }}
       {{- $own := dict "telemetry.listen" (printf "$(NODE_ADDRESS):%d" (int $service.port)) }}
-      {{- $defaults := list $bus (ternary dict $elected (eq $name "hubble")) $own (dig $name dict $special) }}
+      {{- $defaults := list $bus (include "cilia.metricsSettings" $ | fromJson) (ternary dict $elected (eq $name "hubble")) $own (dig $name dict $special) }}
       {{- include "cilia.deployment" (dict
         "root" $
         "name" $name
         "resources" $service.resources
         "settings" (concat $defaults (list $.Values.settings $service.settings))
-        "probes" (include "cilia.probes" $service.port | fromYaml)
+        "probes" (include "cilia.probes" (list $ $service.port) | fromYaml)
         "certificates" (list (dict "volume" "tls" "path" "/tls" "component" $name))
       ) }}
     {{- end }}
