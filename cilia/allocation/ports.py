@@ -1,6 +1,6 @@
 """Allocates a Service's NodePorts, host ports and health check NodePort."""
 
-from socket import IPPROTO_TCP, IPPROTO_UDP
+from socket import IPPROTO_TCP
 from typing import Final
 
 from msgspec.structs import replace
@@ -8,6 +8,7 @@ from msgspec.structs import replace
 from cilia.allocation.draft import Draft
 from cilia.allocation.errors import NoCapacity, ValueTaken
 from cilia.allocation.records import NODES, Claim
+from cilia.contracts.protocols import TRANSPORTS
 from cilia.contracts.service_objects import ServiceSpec
 from cilia.contracts.services import NODE_PORTS, Service, ServicePort, ServiceType
 from cilia.net.spans import Span
@@ -39,7 +40,7 @@ def reserve_ports(draft: Draft, spec: ServiceSpec, previous: Service) -> tuple[t
 
 
 def allocate_ports(draft: Draft, spec: ServiceSpec, service: Service) -> Service:
-    """Allocate a Service's missing node ports. TCP and UDP of the same port share one node port.
+    """Allocate a Service's missing node ports. The protocols of one port share one node port.
 
     Raises:
         NoCapacity: The NodePort range is exhausted.
@@ -76,7 +77,7 @@ def _has_health_port(spec: ServiceSpec) -> bool:
 
 def _find_free_port(draft: Draft, spec: ServiceSpec, field: str) -> int:
     def is_free(number: int) -> bool:
-        return not any(draft.holders(Claim(NODES, number, protocol)) for protocol in (IPPROTO_TCP, IPPROTO_UDP))
+        return not any(draft.holders(Claim(NODES, number, protocol)) for protocol in TRANSPORTS.values())
 
     number = draft.next_free(NODES, NODE_PORT_RANGE, is_free, start=len(NODE_PORTS) // 2)
     if number is None:

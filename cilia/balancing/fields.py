@@ -28,10 +28,8 @@ def read_port(at: Field) -> int:
 
 
 def read_protocol(at: Field) -> int:
-    """Read TCP or UDP, and return its IP protocol number."""
-    if at.value == "SCTP":
-        at.refuse("SCTP is not supported; use TCP or UDP")
-    return int(TRANSPORTS[at.one_of(("TCP", "UDP"))])
+    """Read TCP, UDP or SCTP, and return its IP protocol number."""
+    return int(TRANSPORTS[at.one_of(tuple(TRANSPORTS))])
 
 
 def read_label(at: Field) -> str:

@@ -9,12 +9,11 @@ from cilia.balancing.fields import (
     limit,
     read_label,
     read_port,
-    read_protocol,
     read_selector_text,
     read_spec,
     refuse_repeats,
 )
-from cilia.contracts.protocols import protocol_name
+from cilia.contracts.protocols import TRANSPORTS, protocol_name
 from cilia.contracts.redirects import RedirectPort, RedirectSpec
 from cilia.policy.language.documents import Field, Mapping
 from cilia.policy.language.formats import Format
@@ -23,6 +22,7 @@ from cilia.policy.language.schemas.selectors import ADDRESS, SELECTOR
 
 MAX_PORTS: Final = 64
 """Maximum number of ports in a local redirect policy."""
+_PROTOCOLS: Final = ("TCP", "UDP")
 _NUMBER_RE: Final = re.compile(r"[1-9][0-9]{0,4}")
 
 
@@ -97,7 +97,7 @@ def _read_port(at: Field) -> _Port:
     if isinstance(number.value, str) and _NUMBER_RE.fullmatch(number.value):
         number = Field(number.document, number.path, int(number.value))
     name = body.read("name", lambda each: read_label(Field(each.document, each.path, each.text().lower())), "")
-    return _Port(at, name, read_protocol(body.require("protocol")), read_port(number))
+    return _Port(at, name, int(TRANSPORTS[body.require("protocol").one_of(_PROTOCOLS)]), read_port(number))
 
 
 def _pair_ports(port: _Port, targets: tuple[_Port, ...], *, is_alone: bool) -> RedirectPort:
@@ -111,7 +111,7 @@ def _pair_ports(port: _Port, targets: tuple[_Port, ...], *, is_alone: bool) -> R
 
 
 _PORT: Final = mapping(
-    {"port": NUMBER_OR_TEXT, "protocol": choice("TCP", "UDP"), "name": TEXT}, required=("port", "protocol")
+    {"port": NUMBER_OR_TEXT, "protocol": choice(*_PROTOCOLS), "name": TEXT}, required=("port", "protocol")
 )
 _PORTS: Final = items(_PORT, MAX_PORTS)
 _MATCHERS: Final = {

@@ -135,7 +135,7 @@ class ServicePort(Row, frozen=True):
 
     name: str
     protocol: int
-    """IP protocol number: 6 or 17."""
+    """IP protocol number: 6, 17 or 132."""
     port: int
     target: int | str = 0
     """Port on the selected pods, by number or name; 0 means the same as ``port``."""

@@ -33,11 +33,8 @@ def check_service(at: Field) -> Iterator[Result]:
         yield Support.UNSUPPORTED, f"it gets no address, because Cilia does not serve the class {chosen}", at
     for port in list_at(at, "spec", "ports"):
         if text_at(port, "protocol") == "SCTP" and text_at(at, "spec", "clusterIP") != "None":
-            yield (
-                Support.UNSUPPORTED,
-                f"port {child(port, 'port').value}/SCTP is not load-balanced, because only TCP and UDP are supported",
-                port,
-            )
+            number = child(port, "port").value
+            yield Support.DIFFERENT, f"port {number}/SCTP serves pods and external clients, but not the nodes", port
     given = mapping_at(at, "metadata", "annotations")
     texts, used = _read_annotations(at)
     readable = used_annotations(texts, uses_pools=True)
@@ -70,7 +67,7 @@ def _read_annotations(at: Field) -> tuple[dict[str, str], set[str]]:
 
 
 def _parse_served(at: Field, namespace: str) -> ServiceSpec | None:
-    ports: list[Value] = [each.value for each in list_at(at, "spec", "ports") if text_at(each, "protocol") != "SCTP"]
+    ports: list[Value] = [each.value for each in list_at(at, "spec", "ports")]
     if not ports or _is_ignored(at):
         return None
     kind, (texts, used) = text_at(at, "spec", "type"), _read_annotations(at)

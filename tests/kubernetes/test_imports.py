@@ -87,6 +87,7 @@ async def test_applied_kubernetes_objects_are_imported_with_one_status_write(
         cnp(),
         marked(endpoint_slice(endpoint("10.0.0.1", nodeName="n1.lan"), of="plain"), annotations={}),
         *(manifest("v1", "Service", f"shop/{name}", spec=spec) for name, spec in SERVICES.items()),
+        marked(manifest("v1", "Service", "shop/edge", spec=PORT), annotations={"service.cilium.io/node": "edge"}),
         *(network_policy(name, **spec) for name, spec in POLICIES.items()),
     ]
     await asyncio.to_thread(apiserver.apply, namespace("shop"), *objects)
@@ -115,7 +116,7 @@ async def test_applied_kubernetes_objects_are_imported_with_one_status_write(
         return {(each["involvedObject"]["name"], each["reason"]) for each in found}
 
     await wait_until(lambda: asyncio.to_thread(lambda: ("db", "Refused") in events()))
-    assert await asyncio.to_thread(events) == {("db", "Refused"), ("outer", "PartlyServed")}
+    assert await asyncio.to_thread(events) == {("db", "Refused"), ("edge", "PartlyServed")}
     written = [each["objectRef"] for each in apiserver.audit() if each["verb"] == "patch"]
     names = sorted(each["name"] for each in written if each.get("subresource") == "status")
     assert [name for name in names if name != "public"] == ["bare", "bare", "db", "db", "local"]

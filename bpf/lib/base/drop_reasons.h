@@ -29,7 +29,7 @@ enum drop_reason {
 	/* IPv6 extension headers are too many, too long or misplaced, or the packet is
 	 * source-routed. */
 	DROP_INVALID_EXTENSION = 156,
-	DROP_FRAGMENT = 157,     /* fragment tracking is off, or an ICMP error is fragmented */
+	DROP_FRAGMENT = 157,     /* fragment tracking is off, or this packet must be whole */
 	DROP_NO_BACKEND = 158,   /* the service has no backend, or the flow's is gone */
 	DROP_NO_OVERLAY = 160,   /* the destination needs a tunnel, but there is no device */
 	DROP_TOO_BIG = 161,      /* exceeds an MTU; the sender usually gets an ICMP error */

@@ -24,6 +24,7 @@
 
 #define IP_DONT_FRAGMENT   0x4000
 #define ICMP_FRAGMENTATION 4
+#define GSO_BY_FRAGS       0xffff
 
 /* Return the length of a packet on the wire, without the Ethernet header. For a GSO packet, this is
  * the length of its longest segment. `offset` is that of the L4 header. */
@@ -40,8 +41,12 @@ static __always_inline __u32 wire_bytes_at(struct __sk_buff *ctx, __u32 offset, 
 	return header + (tcp_words >> 4) * 4 + ctx->gso_size;
 }
 
+/* The segments of an SCTP GSO packet have their own lengths, which a program cannot read. They are
+ * taken to fit, because their sender has cut them for its own MTU. */
 static __always_inline __u32 wire_bytes(struct __sk_buff *ctx, const struct packet *packet)
 {
+	if (packet->protocol == IPPROTO_SCTP && ctx->gso_size == GSO_BY_FRAGS)
+		return packet->offset - ETH_HLEN + L4_PORTS_BYTES;
 	return wire_bytes_at(ctx, packet->offset, packet->protocol);
 }
 

@@ -169,7 +169,7 @@ static __always_inline bool swap_macs(struct __sk_buff *ctx)
 	return true;
 }
 
-/* Rewrite a TCP or UDP packet into a RST or a "port unreachable" error from its destination. The
+/* Rewrite a packet with ports into a RST or a "port unreachable" error from its destination. The
  * packet must be untranslated, and already counted as dropped. Returns true if the frame now has a
  * response, which the caller sends back. */
 __noinline int reject(struct __sk_buff *ctx, const struct packet *packet)

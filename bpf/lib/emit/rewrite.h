@@ -18,6 +18,7 @@
 #include "lib/base/likely.h"
 #include "lib/base/packet.h"
 #include "lib/emit/rewrite_in_place.h"
+#include "lib/emit/sctp.h"
 #include "lib/parse/cursor.h"
 #include "lib/parse/icmp.h"
 #include "lib/parse/l4.h"
@@ -97,7 +98,7 @@ static __always_inline int rewrite_packet(struct __sk_buff *ctx, const struct pa
 
 	if (rewrite_ip(ctx, rewrite, ETH_HLEN, rewrite->is_source))
 		return -DROP_INVALID_PACKET;
-	if (packet->fragment == FRAGMENT_LATER)
+	if (packet->fragment == FRAGMENT_LATER || rewrite->protocol == IPPROTO_SCTP)
 		return 0;
 	if (rewrite->protocol != IPPROTO_ICMP && update_checksum(ctx, rewrite, offset, flags))
 		return -DROP_INVALID_PACKET;
@@ -130,7 +131,7 @@ static __always_inline bool is_in_header(struct __sk_buff *ctx, const struct rew
 
 /* Rewrite an ICMP error; returns 0 or a verdict. The quoted packet travelled in the opposite
  * direction, so a new source in the outer header is a new destination in the quoted packet, and
- * vice versa. The checksum of a quoted TCP or UDP header is not updated, because receivers do not
+ * vice versa. The checksum of a quoted L4 header is not updated, because receivers do not
  * verify it. */
 static __always_inline int rewrite_error(struct __sk_buff *ctx, const struct packet *packet,
 					 const struct rewrite *rewrite)
@@ -163,7 +164,8 @@ static __always_inline bool can_rewrite_in_place(const struct packet *packet)
 }
 
 /* Write a new source or destination into the frame, and update its checksums; returns 0 or a
- * verdict. `packet` describes the frame before the change, and is not modified. */
+ * verdict. `packet` describes the frame before the change, and is not modified. The port of an
+ * SCTP packet needs rewrite_service_end(). */
 __noinline int rewrite_end(struct __sk_buff *ctx, const struct packet *packet, __u32 is_source,
 			   const struct address *address, __u32 port)
 {
@@ -185,4 +187,17 @@ __noinline int rewrite_end(struct __sk_buff *ctx, const struct packet *packet, _
 	};
 	return packet->is_error ? rewrite_error(ctx, packet, &rewrite)
 				: rewrite_packet(ctx, packet, &rewrite);
+}
+
+/* Run rewrite_end() for a packet that may be SCTP. The stack has no space for that function to
+ * rewrite the SCTP port itself. */
+static __always_inline int rewrite_service_end(struct __sk_buff *ctx, const struct packet *packet,
+					       bool is_source, const struct address *address,
+					       __be16 port)
+{
+	int verdict = unlikely(packet->protocol == IPPROTO_SCTP)
+			  ? rewrite_sctp_port(ctx, packet, is_source, port)
+			  : 0;
+
+	return verdict ?: rewrite_end(ctx, packet, is_source, address, port);
 }

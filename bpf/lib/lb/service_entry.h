@@ -28,7 +28,7 @@
 /* Return true if a packet can be the first of a flow to a service. */
 static __always_inline bool may_open_flow(const struct packet *packet)
 {
-	return packet->protocol == IPPROTO_UDP ? !packet->is_error : is_syn(packet);
+	return packet->protocol != IPPROTO_TCP ? !packet->is_error : is_syn(packet);
 }
 
 /* Look up the displaced service entry of a direct flow whose key was taken: by a backend entry, or
@@ -71,7 +71,7 @@ __noinline bool load_service_entry(const struct packet *packet, const struct ct_
 		return false;
 	} else if (!(entry->role & CT_SERVICE)) {
 		/* Keep the backend entry alive: it is the only way to the displaced entry. */
-		if (packet->protocol == IPPROTO_UDP &&
+		if (packet->protocol != IPPROTO_TCP &&
 		    side_of(entry, lookup->from)->source_ifindex == ifindex)
 			entry->last_seen = coarse_now();
 		lb->displaced = CT_DISPLACED;

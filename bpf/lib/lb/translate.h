@@ -69,17 +69,20 @@ __noinline int translate_both_ends(struct __sk_buff *ctx, const struct packet *p
 		if (is_hairpin)
 			original.destination = *gateway;
 		track_fragment(ctx, &original);
-		return rewrite_end(ctx, &original, true, &packet->frontend, packet->frontend_port)
-			   ?: rewrite_end(ctx, &original, false, &packet->destination,
-					  packet->client_port);
+		return rewrite_service_end(ctx, &original, true, &packet->frontend,
+					   packet->frontend_port)
+			   ?: rewrite_service_end(ctx, &original, false, &packet->destination,
+						  packet->client_port);
 	}
 	original.destination = packet->frontend;
 	original.destination_port = packet->frontend_port;
 	original.source_port = packet->client_port;
 	track_fragment(ctx, &original);
-	return rewrite_end(ctx, &original, false, &packet->destination, packet->destination_port)
-		   ?: rewrite_end(ctx, &original, true, is_hairpin ? gateway : &packet->source,
-				  packet->source_port);
+	return rewrite_service_end(ctx, &original, false, &packet->destination,
+				   packet->destination_port)
+		   ?: rewrite_service_end(ctx, &original, true,
+					  is_hairpin ? gateway : &packet->source,
+					  packet->source_port);
 }
 
 /* Rewrite the frame of a packet whose tuple was translated; returns 0 or a verdict. */

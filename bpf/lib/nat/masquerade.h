@@ -74,8 +74,8 @@ __noinline bool is_reply(const struct packet *packet)
 	return entry && entry->initiator != from;
 }
 
-/* Return true if replies of this protocol can be mapped back to a pod. SCTP has ports too, but they
- * cannot be rewritten, because its checksum is a CRC over the whole packet. */
+/* Return true if replies of this protocol can be mapped back to a pod. SCTP is not masqueraded,
+ * because no lookup finds the node's own SCTP sockets, which must keep their ports. */
 static __always_inline bool can_masquerade(const struct packet *packet)
 {
 	return is_tcp_or_udp(packet) || is_icmp(packet);

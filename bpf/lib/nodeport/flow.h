@@ -132,7 +132,7 @@ static __always_inline enum eviction_priority priority_of(const struct external_
 /* Return true if the backend's node may not know a flow yet, or may have evicted it. */
 static __always_inline bool may_be_unknown(const struct external_flow *flow)
 {
-	return flow->outer.protocol == IPPROTO_UDP || priority_of(flow) == PRIORITY_LOW;
+	return flow->outer.protocol != IPPROTO_TCP || priority_of(flow) == PRIORITY_LOW;
 }
 
 /* Return true if a cached route may be used. Its other members are read after this check. */

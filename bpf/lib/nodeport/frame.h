@@ -62,7 +62,7 @@ __noinline int update_quoted_checksum(struct __sk_buff *ctx, const struct packet
 	__sum16 old = 0, check;
 	__u32 offset;
 
-	if (!packet || !address || !packet->quoted)
+	if (!packet || !address || !packet->quoted || packet->protocol == IPPROTO_SCTP)
 		return 0;
 	offset = checksum_offset(packet->protocol, packet->quoted);
 	if (offset + sizeof(check) > packet->offset + payload_bytes(ctx, packet) ||
@@ -88,7 +88,7 @@ static __always_inline int set_end(struct __sk_buff *ctx, struct packet *packet,
 	if (*end_port == port && is_same_address(end, address))
 		return 0;
 	if (!packet->is_error || !update_quoted_checksum(ctx, packet, is_source, address, port))
-		verdict = rewrite_end(ctx, packet, is_source, address, port);
+		verdict = rewrite_service_end(ctx, packet, is_source, address, port);
 	*end = *address;
 	*end_port = port;
 	return verdict;

@@ -123,7 +123,7 @@ static __always_inline enum stage evaluate_again(struct pipeline *state)
 	const struct packet *packet = &state->packet;
 
 	__builtin_memset(&state->decision, 0, sizeof(state->decision));
-	return packet->hook == HOOK_FROM_POD && !packet->translation && is_tcp_or_udp(packet)
+	return packet->hook == HOOK_FROM_POD && !packet->translation && has_ports(packet->protocol)
 		   ? STAGE_SERVICE
 		   : STAGE_POLICY;
 }

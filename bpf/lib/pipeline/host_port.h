@@ -35,7 +35,7 @@ __noinline int reply_from_host_port(struct __sk_buff *ctx, struct pipeline *stat
 	struct nodeport_context *np;
 	struct external_flow *flow;
 
-	if (!state || state->parse_verdict || !is_tcp_or_udp(&state->packet) ||
+	if (!state || state->parse_verdict || !has_ports(state->packet.protocol) ||
 	    !has_external_flows())
 		return 0;
 	np = &state->nodeport;

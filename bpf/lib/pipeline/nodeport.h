@@ -141,7 +141,7 @@ __noinline enum stage stage_nodeport(struct __sk_buff *ctx, struct pipeline *sta
 		return STAGE_DONE;
 	packet = &state->packet;
 	np = &state->nodeport;
-	if (!is_tcp_or_udp(packet) || ctx->ifindex == LOOPBACK_IFINDEX ||
+	if (!has_ports(packet->protocol) || ctx->ifindex == LOOPBACK_IFINDEX ||
 	    ctx->pkt_type != PACKET_HOST)
 		return after_nodeport(ctx, state, 0);
 	arriving_key_of(packet, &np->key);
@@ -236,7 +236,7 @@ __noinline enum stage stage_nodeport_tunnel(struct __sk_buff *ctx, struct pipeli
 		return STAGE_DONE;
 	packet = &state->packet;
 	np = &state->nodeport;
-	if (!is_tcp_or_udp(packet))
+	if (!has_ports(packet->protocol))
 		return STAGE_CONNTRACK;
 	verdict = has_lb_option(ctx, packet) ? accept_lb_option(ctx, packet, np) : 0;
 	if (verdict)
@@ -271,7 +271,7 @@ __noinline enum stage stage_nodeport_reply(struct __sk_buff *ctx, struct pipelin
 		return STAGE_DONE;
 	packet = &state->packet;
 	np = &state->nodeport;
-	if (!is_tcp_or_udp(packet) || !has_external_flows())
+	if (!has_ports(packet->protocol) || !has_external_flows())
 		return STAGE_MASQUERADE;
 	nat_key_of(packet, &np->key);
 	flow = lookup_external(&np->key);

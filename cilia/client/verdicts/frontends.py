@@ -13,7 +13,7 @@ from msgspec.structs import replace
 from cilia.client.service_names import as_address
 from cilia.client.session import Session
 from cilia.client.verdicts.dns_cache import Explain, explain_with_cache
-from cilia.client.verdicts.frontend_lookup import Frontend, Target, find_target
+from cilia.client.verdicts.frontend_lookup import Frontend, Target, addresses_of, find_target
 from cilia.client.verdicts.frontend_traces import Trace, find_clients, trace_clients
 from cilia.client.verdicts.node_drops import NodeDrops
 from cilia.contracts.direction import Direction
@@ -27,7 +27,7 @@ from cilia.contracts.explanations import (
 )
 from cilia.contracts.ids import NodeName
 from cilia.contracts.loadbalancer import NodePath
-from cilia.contracts.protocols import protocol_name
+from cilia.contracts.protocols import IpProtocol, protocol_name
 from cilia.contracts.services import BACKENDS, Backend, BackendKey, BackendState, shard_of
 from cilia.errors import Failure
 
@@ -166,6 +166,8 @@ async def _explain_traced(
     paths, choices, service = list[_Path](), list[str](), ""
     for trace, traced in ((each, each.traced) for each in traces if each.traced):
         choice, service = f"on {trace.node.name}, {traced.why}", traced.service
+        if trace.flow.protocol == IpProtocol.SCTP and trace.flow.source in addresses_of(trace.client.node):
+            return _dropped(direct, service, "no-frontend", "SCTP ports serve pods and external clients, not nodes")
         if trace.path is NodePath.REFUSED:
             text = (
                 f"{trace.client.node.name} does not masquerade the flow, and {trace.node.name} does not serve "

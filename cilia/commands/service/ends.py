@@ -16,7 +16,7 @@ from cilia.contracts.services import Service, ServicePort
 from cilia.contracts.tables import Endpoint, Node
 from cilia.errors import BadInput, Unknown
 
-_DESTINATION_RE = re.compile(r"(?:\[([^\]]+)\]|([^:\[\]]+))(?::([-a-z0-9]{1,63})(?:/(tcp|udp))?)?", re.I | re.A)
+_DESTINATION_RE = re.compile(r"(?:\[([^\]]+)\]|([^:\[\]]+))(?::([-a-z0-9]{1,63})(?:/(tcp|udp|sctp))?)?", re.I | re.A)
 
 
 class Destination(NamedTuple):

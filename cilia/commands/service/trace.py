@@ -23,7 +23,7 @@ from cilia.commands.sharing.queries import explain_service, print_causes
 from cilia.contracts.explanations import POLICY_EXPLAIN, Explained, ExplainFlow, PeerSelector
 from cilia.contracts.loadbalancer import AGENT_SERVICES_TRACE, TracedBackend, TraceService
 from cilia.contracts.mesh import cluster_of
-from cilia.contracts.protocols import protocol_name
+from cilia.contracts.protocols import IpProtocol, protocol_name
 from cilia.contracts.sharing import Sharing
 from cilia.errors import BadInput
 from cilia.net.spans import family_of
@@ -67,7 +67,7 @@ def add_subcommands(subcommands: Parsers) -> None:
         "--to",
         required=True,
         metavar="FRONTEND",
-        help="the destination: ADDRESS:PORT or SERVICE[:PORT], optionally with /UDP",
+        help="the destination: ADDRESS:PORT or SERVICE[:PORT], optionally with /UDP or /SCTP",
     )
     parser.add_argument("--node", metavar="NAME", help="node at which an external client arrives (default: any)")
     port = partial(parse_number, 0xFFFF)
@@ -113,6 +113,8 @@ async def _find_flow(arguments: argparse.Namespace, session: Session) -> tuple[C
     else:
         (service,) = (await find_services(session, [qualify(arguments, to.host)])).values()
         flow = flow_to_service(client, to, service)
+    if flow.protocol == IpProtocol.SCTP and client.name == f"node/{client.node.name}":
+        raise BadInput(f"--from {arguments.client}", "SCTP ports serve pods and external clients, but not the nodes")
     return client, replace(flow, source_port=arguments.source_port)
 
 

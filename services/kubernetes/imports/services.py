@@ -32,7 +32,6 @@ SATISFIED: Final = "cilium.io/IPAMRequestSatisfied"
 """Condition of a service whose status has addresses from a pool; Cilium sets the same one."""
 WITHHELD_CLASS: Final = "cilia.io/withheld"
 """The ``loadBalancerClass`` of a :func:`reduce_service` Service, so that it gets no address."""
-LB_PROTOCOLS: Final = ("TCP", "UDP")
 SOURCE: Final = "cilia.io/gateway-source"
 """Annotation of a gateway's objects, with the key of its Gateway or Ingress."""
 APPLIED: Final = "cilia.io/last-applied"
@@ -101,8 +100,8 @@ def read_service(
     if spec.type == "ExternalName" or OTHER_PROXY in about.labels or (HEADLESS in about.labels and not is_headless):
         return ImportedObject(about.without_labels, "", found.status)
     omissions = tuple(_describe_unsupported(found))
-    ports = spec.ports if has_gateways else (replace(each, app_protocol=None) for each in spec.ports)
-    spec = replace(spec, ports=tuple(each for each in ports if each.protocol in LB_PROTOCOLS))
+    if not has_gateways:
+        spec = replace(spec, ports=tuple(replace(each, app_protocol=None) for each in spec.ports))
     if not spec.ports and not is_headless:
         return ImportedObject(about.without_labels, "", found.status, omissions=omissions)
     spec = _with_external_ips(spec, () if is_headless else tuple(filter(spec.has_family, spec.external_ips)))
@@ -169,9 +168,6 @@ def _effective_annotations(*, is_balancer: bool, is_foreign: bool) -> Collection
 
 
 def _describe_unsupported(found: _Service) -> Iterator[str]:
-    for port in found.spec.ports:
-        if port.protocol not in LB_PROTOCOLS and found.spec.cluster_ip != "None":
-            yield f"port {port.port}/{port.protocol} is not load-balanced, because only TCP and UDP are supported"
     given = {key: value for key, value in found.metadata.annotations.items() if key not in OF_GATEWAYS}
     uses_pools = found.spec.type == ServiceType.LOAD_BALANCER and not _third_party_class(found)
     yield from describe_unused_annotations(given, names.used_annotations(given, uses_pools=uses_pools))

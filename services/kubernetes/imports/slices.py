@@ -17,7 +17,7 @@ from cilia.policy.language.warnings import describe_unused_annotations
 from services.kubernetes.api.objects import Part
 from services.kubernetes.api.resources import ENDPOINT_SLICES
 from services.kubernetes.imports.objects import FullMetadata, ImportedObject, Rank, write_document
-from services.kubernetes.imports.services import HEADLESS, LB_PROTOCOLS, OF_GATEWAYS, OTHER_PROXY
+from services.kubernetes.imports.services import HEADLESS, OF_GATEWAYS, OTHER_PROXY
 
 MANAGED_BY: Final = "endpointslice.kubernetes.io/managed-by"
 BY_SELECTOR: Final = "endpointslice-controller.k8s.io"
@@ -84,7 +84,7 @@ def read_slice(text: Raw | bytes | str, *, has_gateways: bool = False) -> Import
         {key: value for key, value in about.annotations.items() if key == WEIGHT},
         addressType=found.address_type,
         endpoints=sorted(map(_trim_endpoint, found.endpoints or ()), key=lambda each: each.addresses),
-        ports=[each for each in found.ports or () if each.port and each.protocol in LB_PROTOCOLS],
+        ports=[each for each in found.ports or () if each.port],
     )
     unused = tuple(describe_unused_annotations(about.annotations, (WEIGHT, *OF_GATEWAYS)))
     return ImportedObject(about.without_labels, document, rank=Rank.SLICE, omissions=unused)

@@ -11,7 +11,7 @@ GROUPS: Final = {
 """Group -> what the names of its specs begin with, after ``[sig-network]``."""
 
 INAPPLICABLE: Final = {
-    "it sends SCTP, which Cilia doesn't balance and the kernel may lack": ("[Feature:SCTPConnectivity]",),
+    "it sends SCTP, for which the kernel may have no sockets": ("[Feature:SCTPConnectivity]",),
     "it reads rules of iptables, for SCTP": (
         "should create a ClusterIP Service with SCTP ports",
         "should create a Pod with SCTP HostPort",

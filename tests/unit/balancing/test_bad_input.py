@@ -34,7 +34,7 @@ PORTS = [
     (service(ports="{port: 65536}"), "port: 65536: must be"),
     (service(ports="{port: '80'}"), "port: '80': must be a whole number"),
     (service(ports="{port: 0x50}"), "port: '0x50': must be a whole number"),
-    (service(ports="{port: 80, protocol: SCTP}"), "protocol: 'SCTP': SCTP is not supported"),
+    (service(ports="{port: 80, protocol: GRE}"), "must be one of TCP, UDP, SCTP"),
     (service(ports="{port: 80, protocol: udp}"), "did you mean UDP?"),
     (service(ports="{port: 80, targetPort: 65536}"), "targetPort: 65536"),
     (service(ports="{port: 80, targetPort: '8080'}"), "targetPort: '8080': write a port number without quotes"),
@@ -136,7 +136,7 @@ BACKENDS = [
     (sliced("conditions: {ready: 'false'}"), "ready: 'false': must be true or false"),
     (sliced("conditions: {redy: false}"), "did you mean ready?"),
     (sliced("hints: {forZones: [east]}"), "forZones[0]: 'east': must be a mapping"),
-    (sliced(ports="{port: 80, protocol: SCTP}"), "SCTP is not supported"),
+    (sliced(ports="{port: 80, protocol: GRE}"), "must be one of TCP, UDP, SCTP"),
     (sliced(ports="{port: 80}, {port: 81}"), "ports[1]: is a duplicate"),
     (sliced(notes="service.cilia.io/weight: '-1'"), "weight]: '-1'"),
 ]

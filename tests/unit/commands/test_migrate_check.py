@@ -133,7 +133,7 @@ def test_migrate_check_and_kubernetes_import_report_same_omitted_service_fields(
     metadata = {"name": "a", "annotations": annotations}
     text = json.dumps({"apiVersion": "v1", "kind": "Service", "metadata": metadata, "spec": spec})
     omitted = [f"Service a: {each.partition(';')[0]}" for each in read_service(text).omissions]
-    assert (failing(check({"a.json": text})), len(omitted)) == (omitted, 2)
+    assert (failing(check({"a.json": text})), len(omitted)) == (omitted, 1)
 
 
 def test_migrate_check_var_flag_overrides_variable_defined_in_repository(check: Check) -> None:

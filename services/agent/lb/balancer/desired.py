@@ -5,7 +5,7 @@ computing time.
 """
 
 from array import array
-from socket import IPPROTO_TCP, htons
+from socket import IPPROTO_TCP, IPPROTO_UDP, htons
 from typing import Final
 
 from cilia.abi import structs
@@ -84,7 +84,7 @@ class _EntryBuilder:
 
     def add_route(self, route: Route, here: Place) -> None:
         flags = {
-            target: KEEPS_FLOWS * (route.protocol == IPPROTO_TCP or each.state is not BackendState.QUARANTINED)
+            target: KEEPS_FLOWS * (route.protocol != IPPROTO_UDP or each.state is not BackendState.QUARANTINED)
             | IS_REMOTE * bool(each.cluster)
             for target, each in route.backends.items()
         }

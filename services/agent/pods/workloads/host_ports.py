@@ -8,7 +8,6 @@ ClusterIP.
 import logging
 from collections.abc import Callable, Container
 from ipaddress import ip_address
-from typing import Final
 
 from cilia.contracts.agent import HostPort
 from cilia.contracts.ids import EndpointId, NodeName
@@ -21,8 +20,6 @@ from services.agent.pods.endpoint.store import Endpoints, Pod
 
 log = logging.getLogger(__name__)
 
-LB_PROTOCOLS: Final = ("TCP", "UDP")
-
 
 def service_name(pod: Pod) -> str:
     """Return the Service name for a pod's host ports. Its dot avoids clashes with real Services."""
@@ -32,7 +29,7 @@ def service_name(pod: Pod) -> str:
 def why_not_served(port: HostPort, own: Container[int]) -> str:
     """Return why a node with these addresses doesn't serve a port, or an empty text."""
     address = ip_address(port.address or "::")
-    if port.protocol not in LB_PROTOCOLS:
+    if port.protocol not in TRANSPORTS:
         return f"{port.protocol} is not supported"
     if port.port in NODE_PORTS:
         return "the port is in the NodePort range"

@@ -108,6 +108,14 @@ def test_policy_explain_denies_a_flow_that_gets_no_backend(cluster, port, why_no
     assert (found["allowed"], found["egress"]["blocked_by"]) == (False, cause)
 
 
+def test_policy_explain_denies_a_nodes_flow_to_an_sctp_port(cluster):
+    prepare(cluster, policy())
+    row = cluster.tables["services"]["shop/db"]
+    cluster.tables["services"]["shop/db"] = replace(row, ports=(ServicePort("sig", 132, 80),))
+    found = cluster.run("policy", "explain", "172.31.0.11", "10.96.0.1", "80/SCTP", "-o", "json").json
+    assert (found["allowed"], found["egress"]["blocked_by"]) == (False, "no-frontend")
+
+
 def test_policy_explain_does_not_translate_a_pods_query_to_an_external_ip_for_outside_clients(cluster):
     prepare(cluster, policy())
     addresses, row = ("198.51.100.53",), cluster.tables["services"]["shop/db"]

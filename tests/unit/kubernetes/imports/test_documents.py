@@ -99,7 +99,6 @@ def test_fallback_service_import_keeps_ports_but_drops_external_and_lb_ips(body:
     "body",
     [
         service() | {"spec": {"type": "ExternalName", "externalName": "example.com"}},
-        service(ports=[SCTP]),
         marked(service(), labels={OTHER_PROXY: "other"}),
         marked(service(), labels={HEADLESS: ""}),
         endpoint_slice(endpoint("db.example.com"), addressType="FQDN"),
@@ -114,12 +113,16 @@ def test_service_ignored_by_kube_proxy_is_not_imported(body: Json) -> None:
 
 def test_kubernetes_service_import_reports_omitted_fields() -> None:
     annotations = {"service.cilium.io/node": "edge", "example.com/owner": "ann"}
-    found = read(marked(service(ports=[*service()["spec"]["ports"], SCTP]), annotations=annotations))
+    found = read(marked(service(), annotations=annotations))
     assert found.document == read(service()).document
-    assert found.omissions == (
-        "port 2905/SCTP is not load-balanced, because only TCP and UDP are supported",
-        "the annotation service.cilium.io/node has no effect",
-    )
+    assert found.omissions == ("the annotation service.cilium.io/node has no effect",)
+
+
+def test_kubernetes_service_with_sctp_port_is_imported() -> None:
+    found = read(service(ports=[SCTP]))
+    (stored,) = parse_objects(found.document, is_imported=True)
+    assert isinstance(stored.spec, ServiceSpec)
+    assert ([(each.protocol, each.port) for each in stored.spec.ports], found.omissions) == ([(132, 2905)], ())
 
 
 @pytest.mark.parametrize("name", ["service.cilium.io/global", "io.cilium/global-service"])
@@ -156,7 +159,7 @@ def test_imported_endpoint_slice_keeps_backend_states_nodes_and_topology_hints()
     )
     found = parsed(body)
     assert isinstance(found.spec, SliceSpec)
-    assert (found.document, found.spec.ports) == (read(body).document, {"": 80})
+    assert (found.document, found.spec.ports) == (read(body).document, {"": 80, "sig": 2905})
     assert found.spec.backends == (
         ListedBackend("10.0.0.1", node="n1-lan", zone="east", pod="web-1", for_zones=("east",), for_nodes=("n1-lan",)),
         ListedBackend("10.0.0.2", state=BackendState.TERMINATING, node="n1", pod="web-2"),

@@ -40,7 +40,7 @@ def ways(*views: Any) -> set[tuple[str, int, int, str, int]]:
         (HostPort(443, 80, address="10.96.0.1"), set()),
         (HostPort(8080, 80, address="127.0.0.1"), set()),
         (HostPort(30_080, 80), set()),
-        (HostPort(8080, 80, "SCTP"), set()),
+        (HostPort(8080, 80, "SCTP"), {("0.0.0.0", 8080, 132, POD4, 80), ("::", 8080, 132, POD6, 80)}),
     ],
 )
 async def test_host_port_uses_node_addresses_without_shadowing_services(port: HostPort, expected: set[Any]) -> None:
