@@ -12,7 +12,7 @@ from typing import Final
 import msgspec
 from msgspec.structs import replace
 
-from cilia.allocation import addresses, pools, ports
+from cilia.allocation import addresses, node_ipam, pools, ports
 from cilia.allocation.catalog import BalancerPool, service_of
 from cilia.allocation.draft import Draft
 from cilia.allocation.index import assign
@@ -54,12 +54,14 @@ def allocate(draft: Draft, changed: Mapping[str, AnySpec | None], *, max_pending
         reserved.append((spec, *_reserve(draft, spec)))
         yield
     yield from pools.check_pools_in_use(draft)
+    if not changed:
+        max_pending = yield from _reallocate(draft, draft.catalog.on_nodes, max_pending)
     if (
         not changed
         or draft.pools != draft.catalog.pools
         or any(name in draft.catalog.public for name in draft.allocations)
     ):
-        yield from _allocate_pending(draft, max_pending)
+        yield from _reallocate(draft, draft.catalog.pending, max_pending)
     for spec, service, cluster_ips in reserved:
         _allocate_remaining(draft, spec, service, cluster_ips)
         yield
@@ -94,7 +96,8 @@ def _reserve(draft: Draft, spec: ServiceSpec) -> tuple[Service, dict[int, str]]:
     cluster_ips = addresses.reserve_cluster_ips(draft, spec, previous.cluster_ips)
     own_ports, health_port = ports.reserve_ports(draft, spec, previous)
     addresses.reserve_external_ips(draft, spec)
-    had = previous.balancer_ips or pools.reclaimable_addresses(draft, spec)
+    is_on_nodes = node_ipam.wants_nodes(spec, draft.networks.node_ipam)
+    had = previous.exclusive_ips or pools.reclaimable_addresses(draft, spec)
     kept = [address for address in had if family_of(address) in cluster_ips]
     service = Service(
         id=previous.id,
@@ -106,10 +109,13 @@ def _reserve(draft: Draft, spec: ServiceSpec) -> tuple[Service, dict[int, str]]:
         cluster_ips=tuple(filter(None, cluster_ips.values())),
         balancing=spec.balancing,
         external_ips=spec.external_ips,
-        balancer_ips=pools.reserve_balancer_ips(draft, spec, kept),
+        balancer_ips=() if is_on_nodes else pools.reserve_balancer_ips(draft, spec, kept),
         health_port=health_port,
         is_imported=spec.is_imported,
     )
+    if is_on_nodes:  # before a pending Service can take its ports
+        own = replace(service, balancer_ips=previous.balancer_ips or spec.former_ips)
+        service = node_ipam.assign_node_addresses(draft, spec, own) if own.balancer_ips and own.cluster_ips else own
     draft.hold(service_of(spec), Allocation(service, sharing_of(spec)))
     return service, cluster_ips
 
@@ -117,18 +123,35 @@ def _reserve(draft: Draft, spec: ServiceSpec) -> tuple[Service, dict[int, str]]:
 def _allocate_remaining(draft: Draft, spec: ServiceSpec, service: Service, cluster_ips: Mapping[int, str]) -> None:
     given = tuple(each or addresses.allocate_cluster_ip(draft, spec, family) for family, each in cluster_ips.items())
     service = ports.allocate_ports(draft, spec, replace(service, cluster_ips=given))
-    draft.hold(service_of(spec), Allocation(pools.allocate_balancer_ips(draft, spec, service), sharing_of(spec)))
+    _store(draft, service_of(spec), Allocation(_with_balancer_ips(draft, spec, service), sharing_of(spec)))
 
 
-def _allocate_pending(draft: Draft, max_pending: int) -> Steps[None]:
-    """Allocate LoadBalancer addresses to pending Services, oldest first."""
-    for name, held in sorted(draft.catalog.pending.items(), key=lambda each: each[1].service.id):
-        if max_pending > 0 and name not in draft.allocations and (spec := draft.catalog.specs.get(name)):
-            service = pools.allocate_balancer_ips(draft, spec, held.service)
+def _with_balancer_ips(draft: Draft, spec: ServiceSpec, service: Service) -> Service:
+    if node_ipam.wants_nodes(spec, draft.networks.node_ipam):
+        return node_ipam.assign_node_addresses(draft, spec, service)
+    if service.is_on_nodes:  # the setting has changed
+        service = replace(service, balancer_class="", balancer_ips=())
+    return pools.allocate_balancer_ips(draft, spec, service)
+
+
+def _store(draft: Draft, name: str, allocation: Allocation) -> None:
+    draft.release(name)
+    draft.hold(name, allocation)
+
+
+def _reallocate(draft: Draft, services: Mapping[str, Allocation], budget: int) -> Steps[int]:
+    """Update the LoadBalancer addresses of some Services. Return the rest of the budget of writes.
+
+    Services that have an address go first, and then the oldest.
+    """
+    for name, held in sorted(services.items(), key=lambda each: (bool(each[1].service.pending), each[1].service.id)):
+        if budget > 0 and name not in draft.allocations and (spec := draft.catalog.specs.get(name)):
+            service = _with_balancer_ips(draft, spec, held.service)
             if service != held.service:
-                draft.hold(name, replace(held, service=service))
-                max_pending -= 1
+                _store(draft, name, replace(held, service=service))
+                budget -= 1
             yield
+    return budget
 
 
 def _id_for(draft: Draft, spec: ServiceSpec) -> int:

@@ -64,6 +64,7 @@ class Catalog:
         address_redirects: The policies with an address, by the name of their own row.
         holders: The Services that hold each claim.
         public: Allocations that have LoadBalancer or external addresses.
+        on_nodes: Allocations that node IPAM is responsible for.
         marks: Backend overrides by Service and tag, with the revisions that wrote them.
     """
 
@@ -81,6 +82,7 @@ class Catalog:
         self.holders: dict[Claim, tuple[str, ...]] = {}
         self.public: dict[str, Allocation] = {}
         self.pending: dict[str, Allocation] = {}
+        self.on_nodes: dict[str, Allocation] = {}
         self.marks = Index[str, str, tuple[Mark, int]]()
 
     def set_object(self, key: str, new: ServiceObject | None) -> list[str]:
@@ -115,4 +117,5 @@ class Catalog:
             self.holders[claim] = (*self.holders.get(claim, ()), name)
         assign(self.allocations, name, new)
         assign(self.public, name, new if new and new.service.balancer_ips + new.service.external_ips else None)
+        assign(self.on_nodes, name, new if new and new.service.is_on_nodes else None)
         assign(self.pending, name, new if new and new.service.pending else None)

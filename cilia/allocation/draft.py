@@ -5,6 +5,7 @@ The draft is layered over the stored state, so a rejected change leaves that sta
 
 from collections.abc import Callable, Mapping
 
+from cilia.allocation.candidates import Candidates
 from cilia.allocation.catalog import Catalog, service_of
 from cilia.allocation.errors import ValueTaken
 from cilia.allocation.networks import Networks
@@ -21,8 +22,10 @@ class Draft:
         allocations: The allocations that the change affects; None marks a released allocation.
     """
 
-    def __init__(self, catalog: Catalog, networks: Networks, cursors: Mapping[str, int]) -> None:
-        self.catalog, self.networks = catalog, networks
+    def __init__(
+        self, catalog: Catalog, networks: Networks, cursors: Mapping[str, int], *, candidates: Candidates | None = None
+    ) -> None:
+        self.catalog, self.networks, self.candidates = catalog, networks, candidates or Candidates()
         self.pools, self.cursors = dict(catalog.pools), dict(cursors)
         self.allocations: dict[str, Allocation | None] = {}
         self._holders: dict[Claim, tuple[str, ...]] = {}

@@ -5,11 +5,13 @@ from typing import Final, NamedTuple
 
 from msgspec.json import decode
 
+from cilia.contracts.services import NodeIpam
 from cilia.contracts.tables import Pool
 from cilia.net.spans import Span, ip_to_int
 
 CLUSTER_NETWORKS: Final = ("10.96.0.0/16", "172.30.0.0/16", "fd00:96::/112")
 ALL_NETWORKS: Final = ("0.0.0.0/0", "::/0")
+RESERVED_PORTS: Final = (22, 2379, 2380, 4222, 4240, 6443, 8472, 10_250)
 
 
 class NetworkSettings(NamedTuple):
@@ -20,6 +22,7 @@ class NetworkSettings(NamedTuple):
     external_networks: tuple[str, ...] = ALL_NETWORKS
     redirect_networks: tuple[str, ...] = ()
     reserved_ports: tuple[int, ...] = ()
+    node_ipam: NodeIpam = NodeIpam.DISABLED
 
 
 class PodPool(NamedTuple):
@@ -59,7 +62,7 @@ class Networks:
         self._pod_pools, self.node_at = pod_pools, node_at
         self.external = tuple(map(Span.of, config.external_networks))
         self.redirectable = tuple(map(Span.of, config.redirect_networks))
-        self.reserved_ports = config.reserved_ports
+        self.reserved_ports, self.node_ipam = config.reserved_ports, config.node_ipam
         self._of_kubernetes = tuple(map(Span.of, config.kubernetes_networks))
         self.cluster: dict[int, Span] = {}
         families = {pool.spans[0].family for pool in pod_pools.values()} or {4, 6}

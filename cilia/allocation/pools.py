@@ -45,7 +45,7 @@ def check_pools_in_use(draft: Draft) -> Steps[None]:
     """
     changed = [pool for name, pool in draft.catalog.pools.items() if draft.pools.get(name) is not pool]
     for name in draft.catalog.public if changed else ():
-        for address in held.service.balancer_ips if (held := draft.allocation(name)) else ():
+        for address in held.service.exclusive_ips if (held := draft.allocation(name)) else ():
             if (pool := pool_with(changed, address)) and not pool_with(draft.pools.values(), address):
                 reason = f"is in use by Service {name}; move or delete the Service, or disable the pool"
                 raise ValueTaken(pool.spec.key, "spec.blocks", address, reason)

@@ -5,6 +5,7 @@ from typing import Final
 
 from msgspec.structs import replace
 
+from cilia.allocation.catalog import service_of
 from cilia.allocation.draft import Draft
 from cilia.allocation.errors import NoCapacity, ValueTaken
 from cilia.allocation.records import NODES, Claim
@@ -30,6 +31,11 @@ def reserve_ports(draft: Draft, spec: ServiceSpec, previous: Service) -> tuple[t
         if port.host_port in draft.networks.reserved_ports:
             reason = "is reserved for the nodes (setting reserved_ports)"
             raise ValueTaken(spec.key, f"spec.ports[{index}].hostPort", port.host_port, reason)
+        for name in draft.catalog.on_nodes.keys() - {service_of(spec)} if port.host_port else ():
+            theirs = held.service.ports if (held := draft.allocation(name)) and held.service.balancer_ips else ()
+            if any((each.port, each.protocol) == (port.host_port, port.protocol) for each in theirs):
+                reason = f"is a port of Service {name}, which has the nodes' addresses"
+                raise ValueTaken(spec.key, f"spec.ports[{index}].hostPort", port.host_port, reason)
         for field, number in (("nodePort", port.node_port), ("hostPort", port.host_port)):
             if number:
                 draft.claim(spec, f"spec.ports[{index}].{field}", Claim(NODES, number, port.protocol))

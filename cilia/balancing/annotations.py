@@ -21,6 +21,7 @@ RANGES: Final = "service.beta.kubernetes.io/load-balancer-source-ranges"
 IPS: Final = "lbipam.cilium.io/ips"
 SHARING_KEY: Final = "lbipam.cilium.io/sharing-key"
 SHARING_NAMESPACES: Final = "lbipam.cilium.io/sharing-cross-namespace"
+NODE_SELECTOR: Final = "io.cilium.nodeipam/match-node-labels"
 POOL: Final = "service.cilia.io/pool"
 MAGLEV_SIZE: Final = "service.cilia.io/maglev-table-size"
 NO_BACKEND: Final = "service.cilia.io/no-backend-response"
@@ -46,7 +47,7 @@ OLD_IPAM_NAMES: Final = {
 }
 """Older spellings that Cilium still honours. The current spelling wins if a service has both."""
 SERVICE_KEYS: Final = (
-    *(ALGORITHM, FORWARDING, RANGES_POLICY, MAGLEV_SIZE, NO_BACKEND, CHECK, GATEWAY_ANNOTATION),
+    *(ALGORITHM, FORWARDING, RANGES_POLICY, MAGLEV_SIZE, NO_BACKEND, CHECK, GATEWAY_ANNOTATION, NODE_SELECTOR),
     *(*CHECK_KEYS, *IPAM_KEYS, *OLD_IPAM_NAMES.values(), *MESH_KEYS),
 )
 _DOMAINS: Final = ("service.cilium.io", "lbipam.cilium.io", "service.cilia.io", "cilia.io")
@@ -76,11 +77,12 @@ def find_ipam_key(annotations: Mapping, key: str) -> str:
     return old_key if key not in annotations and annotations.read(old_key, Field.text, "").strip() else key
 
 
-def used_annotations(annotations: abc.Mapping[str, str], *, uses_pools: bool) -> set[str]:
+def used_annotations(annotations: abc.Mapping[str, str], *, uses_pools: bool, uses_nodes: bool = False) -> set[str]:
     """Return the keys of a service's annotations that have an effect.
 
     Args:
         uses_pools: The service is a LoadBalancer that gets its addresses from Cilia's pools.
+        uses_nodes: The service is a LoadBalancer that gets the addresses of nodes.
     """
     used = {key for key in SERVICE_KEYS if annotations.get(key, "").strip()}
     for key, old_key in (OLD_NAMES | OLD_IPAM_NAMES).items():
@@ -88,6 +90,8 @@ def used_annotations(annotations: abc.Mapping[str, str], *, uses_pools: bool) ->
             used.discard(old_key)
     if not uses_pools:
         used -= {*IPAM_KEYS, *OLD_IPAM_NAMES.values()}
+    if not uses_nodes:
+        used.discard(NODE_SELECTOR)
     if used.isdisjoint((SHARING_KEY, OLD_IPAM_NAMES[SHARING_KEY])):
         used -= {SHARING_NAMESPACES, OLD_IPAM_NAMES[SHARING_NAMESPACES]}
     return used

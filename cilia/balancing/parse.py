@@ -8,6 +8,7 @@ from msgspec.structs import replace
 from cilia.contracts.kinds import kinds_of
 from cilia.contracts.names import display_key
 from cilia.contracts.service_objects import ServiceObject, ServiceSpec
+from cilia.contracts.services import NODE_CLASS
 from cilia.policy.language.documents import Field
 from cilia.policy.language.formats import load_format
 from cilia.policy.language.objects import check_namespace, list_objects, name_field, read_name, write_object
@@ -62,7 +63,7 @@ def parse_object(at: Field, default_namespace: str) -> ServiceObject:
     body.require("apiVersion").one_of(sorted(kind.versions))
     spec = FORMATS[kind.name].read(body, *read_name(body, default_namespace if kind.is_namespaced else ""))
     spec = replace(spec, is_imported=at.document.is_imported)
-    keeps_status = isinstance(spec, ServiceSpec) and bool(spec.balancer_class)
+    keeps_status = isinstance(spec, ServiceSpec) and spec.balancer_class not in ("", NODE_CLASS)
     is_admitted = bool(kind.feature) and (at.document.is_imported or at.document.is_stored)
     kept = at if is_admitted else stored_part(at)
     document = write_object(kept, spec.namespace, keeps_status=keeps_status, keeps_age=is_admitted)

@@ -14,8 +14,9 @@ from cilia.balancing.families import IpStack, read_ip_stack
 from cilia.balancing.fields import forbid, limit, read_choice, read_label, read_labels, read_subdomain, refuse_repeats
 from cilia.balancing.ports import read_node_port, read_ports
 from cilia.contracts.announcements import BGP_CLASS, L2_CLASS
+from cilia.contracts.label_selectors import LabelSelector
 from cilia.contracts.service_objects import ServiceSpec
-from cilia.contracts.services import ServiceType
+from cilia.contracts.services import NODE_CLASS, ServiceType
 from cilia.policy.language.documents import Field, Mapping, read_each
 from cilia.policy.language.formats import Format
 from cilia.policy.language.objects import name_field
@@ -97,7 +98,13 @@ def _refuse_unused_fields(service: ServiceSpec, spec: Mapping, annotations: Mapp
 def _add_lb_fields(service: ServiceSpec, body: Mapping, annotations: Mapping, stack: IpStack) -> ServiceSpec:
     spec = body.inner("spec")
     foreign = spec.read("loadBalancerClass", _read_lb_class, "")
-    if foreign:
+    if foreign == NODE_CLASS:
+        reason = f"is not allowed: the class {NODE_CLASS} (spec.loadBalancerClass) assigns the nodes' addresses"
+        forbid(annotations, names.IPAM_KEYS, reason)
+        if spec.read("loadBalancerIP", Field.text, ""):
+            spec.require("loadBalancerIP").refuse(reason)
+        given = []
+    elif foreign:
         forbid(annotations, names.IPAM_KEYS, f"is not allowed: {foreign} (spec.loadBalancerClass) assigns the address")
         given = _status_ingresses(body)
     else:
@@ -111,7 +118,8 @@ def _add_lb_fields(service: ServiceSpec, body: Mapping, annotations: Mapping, st
     is_shared = not foreign and sharing_key in annotations
     namespaces = find_ipam_key(annotations, names.SHARING_NAMESPACES)
     shared = annotations.read(namespaces, as_list, list[Field]()) if is_shared else []
-    previous = _status_ingresses(body) if body.at.document.is_imported and not foreign else []
+    is_own = foreign in ("", NODE_CLASS)
+    previous = _status_ingresses(body) if body.at.document.is_imported and is_own else []
     return replace(
         service,
         balancer_class=foreign,
@@ -121,7 +129,17 @@ def _add_lb_fields(service: ServiceSpec, body: Mapping, annotations: Mapping, st
         sharing_key=annotations.read(sharing_key, read_label_value, "") if is_shared else "",
         sharing_namespaces=tuple("*" if each.value == "*" else read_label(each) for each in shared if each.value),
         allocates_node_ports=spec.read("allocateLoadBalancerNodePorts", Field.boolean, True),
+        node_selector=annotations.read(names.NODE_SELECTOR, _read_node_selector, "") if is_own else "",
     )
+
+
+def _read_node_selector(at: Field) -> str:
+    if text := at.text().strip():
+        try:
+            LabelSelector.parse(text)
+        except ValueError:
+            at.refuse("must be a label selector, such as role=edge or 'zone in (a,b)'")
+    return text
 
 
 def _read_lb_class(at: Field) -> str:

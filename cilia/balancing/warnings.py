@@ -20,7 +20,7 @@ def object_warnings(found: ServiceObject) -> tuple[str, ...]:
     def used(annotations: Mapping[str, str]) -> Container[str]:
         if isinstance(spec, ServiceSpec):
             uses_pools = spec.type is ServiceType.LOAD_BALANCER and not spec.balancer_class
-            return used_annotations(annotations, uses_pools=uses_pools)
+            return used_annotations(annotations, uses_pools=uses_pools, uses_nodes=bool(spec.node_selector))
         if spec.kind == "Ingress":  # its parser reports them
             return annotations
         return FORMATS[spec.kind].annotations

@@ -66,6 +66,11 @@ class AdvertisementSpec(Spec, frozen=True, kw_only=True):
     labels: dict[str, str] = {}
     entries: tuple[Advertisement, ...] = ()
 
+    @property
+    def lists_cluster_ips(self) -> bool:
+        """Whether an entry advertises ClusterIPs."""
+        return any("ClusterIP" in each.addresses for each in self.entries)
+
 
 class InstanceOverride(Message, frozen=True, omit_defaults=True):
     """A node's own values for one BGP instance. Empty values override nothing."""

@@ -48,16 +48,25 @@ class ServiceChoice(Row, frozen=True):
     selector: str = ""
     balancer_ips: bool = False
     external_ips: bool = False
+    cluster_ips: bool = False
 
     def addresses_of(self, name: str, service: Service) -> tuple[str, ...]:
-        """Return the selected addresses of the Service ``namespace/name``."""
+        """Return the selected LoadBalancer and external addresses of ``namespace/name``."""
         has_class = service.balancer_class in ("", DEFAULT_CLASS, self.balancer_class)
         found = service.balancer_ips if self.balancer_ips and has_class else ()
         if self.external_ips and (has_class or self.balancer_class == BGP_CLASS):  # as in Cilium
             found += service.external_ips
+        return found if found and self._selects(name, service) else ()
+
+    def cluster_ips_of(self, name: str, service: Service) -> tuple[str, ...]:
+        """Return the selected ClusterIPs of the Service ``namespace/name``."""
+        is_selected = self.cluster_ips and service.offers_cluster_ips and self._selects(name, service)
+        return service.cluster_ips if is_selected else ()
+
+    def _selects(self, name: str, service: Service) -> bool:
         namespace, _, short = name.partition("/")
         names = {"io.kubernetes.service.name": short, "io.kubernetes.service.namespace": namespace}
-        return found if found and selects(self.selector, dict(service.labels) | names) else ()
+        return selects(self.selector, dict(service.labels) | names)
 
 
 class L2Rule(Row, frozen=True):

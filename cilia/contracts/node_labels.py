@@ -15,10 +15,14 @@ HOSTNAME_LABEL: Final = "kubernetes.io/hostname"
 OS_LABEL: Final = "kubernetes.io/os"
 
 
-class NodeLabels(Struct, frozen=True):
+class NodeLabels(Struct, frozen=True, omit_defaults=True):
     """All labels of a Kubernetes Node, under ``<root>/ipam/labels/<node>``. Writer: ipam."""
 
     labels: dict[str, str]
+    external_ips: tuple[str, ...] = ()
+    """With node IPAM: the Node's addresses of the type ``ExternalIP``."""
+    is_departing: bool = False
+    """With node IPAM: the Node is being deleted, or the cluster autoscaler is about to do that."""
 
 
 def selectable_labels(node: Node, stored: NodeLabels | None) -> dict[str, str] | None:

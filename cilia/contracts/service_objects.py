@@ -52,7 +52,7 @@ class ServiceSpec(Spec, frozen=True, kw_only=True):
     former_ips: tuple[str, ...] = ()
     """Addresses in the service's Kubernetes status. It gets them back if they are free."""
     balancer_class: str = ""
-    """Class of a third-party load balancer that assigns the service's address."""
+    """``io.cilium/node``, or the class of a third-party load balancer that assigns the address."""
     pool: str = ""
     sharing_key: str = ""
     sharing_namespaces: tuple[str, ...] = ()
@@ -60,6 +60,8 @@ class ServiceSpec(Spec, frozen=True, kw_only=True):
     allocates_node_ports: bool = True
     health_port: int = 0
     balancing: Balancing = Balancing()
+    node_selector: str = ""
+    """Selects the nodes whose addresses node IPAM may give to the service; empty selects all."""
 
 
 class SliceSpec(Spec, frozen=True, kw_only=True):

@@ -30,6 +30,18 @@ RESOLVER_ID: Final = HOST_PORT_IDS - 1
 """ID of the redirect from port 53 to the node's resolver. It is never given to a Service."""
 AGENT_IDS: Final = frozenset({HEALTH_PORT_ID, RESOLVER_ID})
 ZONE_LABEL: Final = "topology.kubernetes.io/zone"
+NODE_CLASS: Final = "io.cilium/node"
+"""The ``loadBalancerClass`` of the Services whose LoadBalancer addresses are those of nodes."""
+
+
+class NodeIpam(StrEnum):
+    """The LoadBalancers that get the addresses of nodes."""
+
+    DISABLED = "disabled"
+    ENABLED = "enabled"
+    """Those of the class ``io.cilium/node``."""
+    DEFAULT = "default"
+    """Also those without a class."""
 
 
 class ServiceType(StrEnum):
@@ -168,7 +180,7 @@ class Service(Row, frozen=True):
     is_imported: bool = False
     """The service comes from Kubernetes."""
     labels: tuple[tuple[str, str], ...] = ()
-    """Labels for L2 and BGP selectors; empty without LoadBalancer or external addresses."""
+    """Labels for L2 and BGP selectors; empty if no address of the Service can be announced."""
     balancer_class: str = ""
     """The ``loadBalancerClass``; empty if the Service has no LoadBalancer or external addresses."""
     redirects: tuple[Redirect, ...] = ()
@@ -181,6 +193,18 @@ class Service(Row, frozen=True):
     """Security labels of those replicas; empty unless the loadbalancer made the Service."""
     outside_dns_ips: tuple[str, ...] = ()
     """The ``external_ips`` at which port 53 serves only clients outside the cluster."""
+    offers_cluster_ips: bool = False
+    """Some BGP advertisement lists ``ClusterIP``, so the row has the labels for its selector."""
+
+    @property
+    def is_on_nodes(self) -> bool:
+        """Whether the LoadBalancer addresses belong to nodes, which keep their other ports."""
+        return self.balancer_class == NODE_CLASS
+
+    @property
+    def exclusive_ips(self) -> tuple[str, ...]:
+        """The LoadBalancer addresses that only Services use."""
+        return () if self.is_on_nodes else self.balancer_ips
 
     def is_outside_only(self, address: str, port: int) -> bool:
         """Return True if nodes do not translate an address and port for pods and for themselves."""

@@ -31,6 +31,7 @@ class GatewaySettings:
     shared_service_type: str = "LoadBalancer"
     shared_labels: Pairs = ()
     shared_annotations: Pairs = ()
+    shared_service_class: str = ""
 
 
 class PortFacts(NamedTuple):

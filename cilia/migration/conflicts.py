@@ -12,13 +12,15 @@ from cilia.allocation.catalog import Catalog, pool_with
 from cilia.allocation.draft import Draft
 from cilia.allocation.entry_counts import MAPS, check_capacity, required_entries
 from cilia.allocation.errors import BadObject, NoCapacity
-from cilia.allocation.networks import ALL_NETWORKS, Networks, NetworkSettings, PodPool
+from cilia.allocation.networks import ALL_NETWORKS, RESERVED_PORTS, Networks, NetworkSettings, PodPool
+from cilia.allocation.node_ipam import describe_taken_port
 from cilia.allocation.pod_pools import AddressSpace, PoolConflict
 from cilia.balancing.parse import parse_object
 from cilia.concurrency.time_slice import run_sync
 from cilia.contracts.pod_pools import PodPoolSpec
 from cilia.contracts.redirects import RedirectSpec
 from cilia.contracts.service_objects import AnySpec, PoolSpec, ServiceObject, ServiceSpec
+from cilia.contracts.services import NODE_CLASS, ServiceType
 from cilia.contracts.tables import Pool
 from cilia.migration.fields import is_object, list_at, text_at
 from cilia.migration.parsed import parse_valid
@@ -43,6 +45,7 @@ def find_conflicts(
             yield at, f"pod pool {name} overlaps the ClusterIP range {cidr}; change the pool, or pass --pod-network"
     redirectable = tuple(settings_in(values, "loadbalancer").get("redirect_networks", ALL_NETWORKS))
     settings = NetworkSettings(kubernetes_networks=tuple(ranges), redirect_networks=redirectable)
+    has_node_ipam, uses_nodes = "nodeIPAM" in values, values.get("defaultLBServiceIPAM") == "nodeipam"
     networks = Networks(settings, pods, lambda address: nodes.get(address, ""))
     catalog, cursors, sources = Catalog(), dict[str, int](), dict[str, Field]()
     # Services that have or request an address go first, so that no other one is given it.
@@ -50,6 +53,8 @@ def find_conflicts(
     ordered = [*_specs_of(objects, PoolSpec.kind), *services, *_specs_of(objects, RedirectSpec.kind)]
     for number, (at, given) in enumerate(ordered):
         spec = _complete(given, catalog, number) if isinstance(given, ServiceSpec) else given
+        if uses_nodes and isinstance(spec, ServiceSpec) and spec.type is ServiceType.LOAD_BALANCER:
+            spec = replace(spec, balancer_class=spec.balancer_class or NODE_CLASS)
         draft = Draft(catalog, networks, cursors)
         try:
             run_sync(allocate(draft, {spec.key: spec}, max_pending=0))
@@ -60,6 +65,10 @@ def find_conflicts(
         catalog.set_object(spec.key, ServiceObject(spec, ""))
         for name, allocation in draft.allocations.items():
             catalog.set_allocation(name, allocation)
+    of_nodes = Draft(catalog, Networks(NetworkSettings(reserved_ports=RESERVED_PORTS), {}, networks.node_at), {})
+    for service in map(catalog.specs.__getitem__, catalog.on_nodes if has_node_ipam else ()):
+        if problem := describe_taken_port(of_nodes, service):
+            yield sources[service.key], f"it gets no node address: {problem}"
     yield from ((sources[key], reason) for key, reason in _check_maps(catalog, workloads))
 
 

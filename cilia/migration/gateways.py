@@ -196,6 +196,7 @@ def _read_settings(ingress: Mapping[str, Any]) -> GatewaySettings:
         forces_https=ingress.get("enforceHttps", True),
         default_secret=secret and f"{ingress['defaultSecretNamespace']}/{secret}",
         shared_service_type=service.get("type", "LoadBalancer"),
+        shared_service_class=service.get("loadBalancerClass", ""),
         shared_annotations=tuple(service.get("annotations", {}).items()),
     )
 

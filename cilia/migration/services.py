@@ -11,6 +11,7 @@ from cilia.balancing.parse import parse_object
 from cilia.balancing.services import CILIA_LB_CLASSES
 from cilia.contracts.migration import Support
 from cilia.contracts.service_objects import ServiceSpec
+from cilia.contracts.services import NODE_CLASS
 from cilia.migration.annotations import Result
 from cilia.migration.fields import child, list_at, mapping_at, text_at, values_at
 from cilia.migration.parsed import parse_valid
@@ -29,7 +30,7 @@ def check_service(at: Field) -> Iterator[Result]:
     chosen = text_at(at, "spec", "loadBalancerClass")
     if _is_ignored(at):
         return
-    if chosen.startswith("io.cilium/") and chosen not in CILIA_LB_CLASSES:
+    if chosen.startswith("io.cilium/") and chosen not in (*CILIA_LB_CLASSES, NODE_CLASS):
         yield Support.UNSUPPORTED, f"it gets no address, because Cilia does not serve the class {chosen}", at
     for port in list_at(at, "spec", "ports"):
         if text_at(port, "protocol") == "SCTP" and text_at(at, "spec", "clusterIP") != "None":
@@ -37,7 +38,7 @@ def check_service(at: Field) -> Iterator[Result]:
             yield Support.DIFFERENT, f"port {number}/SCTP serves pods and external clients, but not the nodes", port
     given = mapping_at(at, "metadata", "annotations")
     texts, used = _read_annotations(at)
-    readable = used_annotations(texts, uses_pools=True)
+    readable = used_annotations(texts, uses_pools=True, uses_nodes=True)
     for key in filter(is_cilium_annotation, given):
         if key not in readable and texts[key]:
             yield Support.UNSUPPORTED, f"the annotation {key} has no effect", given[key]
@@ -62,7 +63,10 @@ def _read_annotations(at: Field) -> tuple[dict[str, str], set[str]]:
     kind, chosen = text_at(at, "spec", "type"), text_at(at, "spec", "loadBalancerClass")
     given = mapping_at(at, "metadata", "annotations")
     texts = {key: "" if each.value is None else str(each.value) for key, each in given.items()}
-    used = used_annotations(texts, uses_pools=kind == "LoadBalancer" and chosen in ("", *CILIA_LB_CLASSES))
+    uses_pools = kind == "LoadBalancer" and chosen in ("", *CILIA_LB_CLASSES)
+    used = used_annotations(
+        texts, uses_pools=uses_pools, uses_nodes=kind == "LoadBalancer" and chosen in ("", NODE_CLASS)
+    )
     return texts, set(used)
 
 
@@ -72,7 +76,7 @@ def _parse_served(at: Field, namespace: str) -> ServiceSpec | None:
         return None
     kind, (texts, used) = text_at(at, "spec", "type"), _read_annotations(at)
     spec = {key: each.value for key, each in mapping_at(at, "spec").items()} | {"ports": ports}
-    if kind != "LoadBalancer":
+    if kind != "LoadBalancer" or text_at(at, "spec", "loadBalancerClass") == NODE_CLASS:
         spec.pop("loadBalancerIP", None)
     kept = used | ({RANGES} if kind == "LoadBalancer" and texts.get(RANGES) else set())
     metadata = {key: each.value for key, each in mapping_at(at, "metadata").items()}

@@ -5,7 +5,7 @@ from msgspec import Struct
 
 from cilia.contracts.label_selectors import LabelSelector
 from cilia.contracts.names import LABEL_IN_WORDS, is_label, is_subdomain
-from cilia.contracts.services import Algorithm, Forwarding
+from cilia.contracts.services import Algorithm, Forwarding, NodeIpam
 from cilia.errors import BadConfig
 from cilia.replica.config import ReplicaConfig
 from services.kubernetes.api.config import ApiConfig
@@ -95,6 +95,10 @@ class Config(ReplicaConfig, frozen=True, kw_only=True):
     """Default forwarding mode of Services that are reachable from outside the cluster."""
     service_algorithm: Algorithm = Algorithm.RANDOM
     """Default load-balancing algorithm of Services that are reachable from outside the cluster."""
+    node_ipam: NodeIpam = NodeIpam.DISABLED
+    """Give the nodes' own addresses to LoadBalancers of the class ``io.cilium/node``, and with
+    ``default`` also to those without a class. The loadbalancer component needs the same value.
+    """
     bgp_secrets_namespace: str = "kube-system"
     """Namespace of the Secrets that ``authSecretRef`` of a CiliumBGPPeerConfig names."""
     policy_secrets: tuple[str, ...] = ()

@@ -2,7 +2,8 @@
 
 from ipaddress import ip_network
 
-from cilia.allocation.networks import ALL_NETWORKS, CLUSTER_NETWORKS, NetworkSettings
+from cilia.allocation.networks import ALL_NETWORKS, CLUSTER_NETWORKS, RESERVED_PORTS, NetworkSettings
+from cilia.contracts.services import NodeIpam
 from cilia.errors import check_setting
 from cilia.replica.config import ReplicaConfig
 from services.loadbalancer.gateway_settings import GatewayConfig, IngressConfig
@@ -27,8 +28,12 @@ class Config(ReplicaConfig, frozen=True, kw_only=True):
     """Networks in which the ``addressMatcher`` of a local redirect policy may take addresses. If
     empty, only policies with a ``serviceMatcher`` are accepted.
     """
-    reserved_ports: tuple[int, ...] = (22, 2379, 2380, 4222, 4240, 6443, 8472, 10_250)
-    """Ports that cannot be host ports, because the nodes need them."""
+    reserved_ports: tuple[int, ...] = RESERVED_PORTS
+    """Ports that Services cannot use on the nodes' addresses, because the nodes need them."""
+    node_ipam: NodeIpam = NodeIpam.DISABLED
+    """Give the nodes' own addresses to LoadBalancers of the class ``io.cilium/node``, and with
+    ``default`` also to those without a class. The kubernetes component needs the same value.
+    """
     egress_gateway: bool = False
     """Accept CiliumEgressGatewayPolicies. It must be equal here and in all agents."""
     gateway: GatewayConfig = GatewayConfig()
@@ -48,4 +53,5 @@ class Config(ReplicaConfig, frozen=True, kw_only=True):
             self.external_networks,
             self.redirect_networks,
             self.reserved_ports,
+            self.node_ipam,
         )

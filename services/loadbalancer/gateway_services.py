@@ -58,7 +58,9 @@ def find_changes(gateway: str, cache: Cache) -> dict[str, ServiceObject | None]:
     members = cache.tables.rosters.get(gateway, ())
     serving = {each.listed.node for each in members if each.listed.state is BackendState.ACTIVE}
     current = placed.nodes if placed else ()
-    nodes = choose_nodes(gateway, workload.replicas, cache.topology, current=current, serving=serving)
+    spec = cache.catalog.specs.get(gateway) if gateway in cache.catalog.on_nodes else None
+    allowed = cache.candidates.select(spec.node_selector) if spec and spec.balancing.external_local else None
+    nodes = choose_nodes(gateway, workload.replicas, cache.topology, current=current, serving=serving, allowed=allowed)
     placement = Placement(nodes, choose_labels(gateway, workload, cache.catalog))
     wanted = build_service(workload.service, placement)
     if stored and stored.document == wanted.document and gateway in cache.catalog.allocations:

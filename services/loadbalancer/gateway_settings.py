@@ -47,6 +47,8 @@ class IngressConfig(Struct, frozen=True, kw_only=True, forbid_unknown_fields=Tru
     """Name of the shared gateway's Service."""
     service_type: Literal["LoadBalancer", "NodePort", "ClusterIP"] = "LoadBalancer"
     """Type of the shared gateway's Service."""
+    service_class: str = ""
+    """``loadBalancerClass`` of the shared gateway's Service, such as ``io.cilium/node``."""
     service_labels: str = "{}"
     """Labels of the shared gateway's Service, as a JSON object."""
     service_annotations: str = "{}"
@@ -59,6 +61,8 @@ class IngressConfig(Struct, frozen=True, kw_only=True, forbid_unknown_fields=Tru
         namespace, _, name = self.default_secret.partition("/")
         if self.default_secret and not (is_label(namespace) and is_subdomain(name)):
             raise BadConfig("ingress.default_secret", self.default_secret, reason="must be namespace/name")
+        if self.service_class and self.service_type != "LoadBalancer":
+            raise BadConfig("ingress.service_class", self.service_class, reason="needs the service_type LoadBalancer")
         for field in ("service_labels", "service_annotations"):
             _read_pairs(field, getattr(self, field))
 
@@ -86,6 +90,7 @@ def resolver_settings(gateway: GatewayConfig, ingress: IngressConfig) -> Gateway
         shared_namespace=ingress.service_namespace,
         shared_name=ingress.service_name,
         shared_service_type=ingress.service_type,
+        shared_service_class=ingress.service_class,
         shared_labels=_read_pairs("service_labels", ingress.service_labels),
         shared_annotations=_read_pairs("service_annotations", ingress.service_annotations),
     )

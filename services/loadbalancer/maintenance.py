@@ -1,8 +1,9 @@
 """Background maintenance of Services, on the leader of the loadbalancer component.
 
-It retries the allocation for Services that still lack an address. It also deletes the state
-overrides of backends that no longer exist. Concurrent runs are safe, because a write succeeds only
-if the data that it is based on is unchanged.
+It retries the allocation for Services that still lack an address, and updates the Services that
+have the addresses of nodes. It also deletes the state overrides of backends that no longer exist.
+Concurrent runs are safe, because a write succeeds only if the data that it is based on is
+unchanged.
 """
 
 import logging
@@ -46,7 +47,10 @@ class Maintenance:
             await self.informer.barrier.wait_for()  # until then, etcd may lack backends and allocations
             try:
                 await self._delete_orphan_overrides()
-                if cache.catalog.pending and (now := (cache.head, number // RETRY_ROUNDS)) != tried:
+                pending, on_nodes = bool(cache.catalog.pending), bool(cache.catalog.on_nodes)
+                nodes = cache.candidates, cache.candidates.version  # a reload replaces the object
+                now = pending and (cache.head, number // RETRY_ROUNDS), on_nodes and nodes
+                if (pending or on_nodes) and now != tried:
                     cause = PolicyRevision("", time.time_ns(), "", ())
                     await self.store.change(partial(plan_objects, self.config, {}), cause)
                     tried = now

@@ -130,9 +130,10 @@ class Waiter:
                 state.unready = tuple(
                     islice(chain(describe_unready(cache, keys), gateways.describe_unready()), MAX_REASONS)
                 )
+            may_be_announced = cache.tables.cluster_ip_adverts or cache.catalog.public.keys() & scope.names
             if informer.publication.is_refused:
                 state.unready += (NOT_PERMITTED,) if changes_announcements and cache.advertising.specs else ()
-            elif changes_announcements or (cache.advertising.specs and cache.catalog.public.keys() & scope.names):
+            elif changes_announcements or (cache.advertising.specs and may_be_announced):
                 scope = replace(scope, announcements=informer.publication.last_change)
             if not state.unready:
                 break

@@ -54,8 +54,6 @@ def describe_unused_entries(spec: AdvertisementSpec) -> Iterator[str]:
             yield f"{path} has no selector, so it advertises nothing; 'selector: {{}}' selects all"
         if entry.type not in _SELECTOR_TYPES and entry.selector is not None:
             yield f"{path}.selector has no effect for the type {entry.type}"
-        if "ClusterIP" in entry.addresses:
-            yield f"{path}.service.addresses: ClusterIPs are not advertised, because they work only inside the cluster"
 
 
 def _read_entry(at: Field) -> Advertisement:

@@ -87,6 +87,8 @@ def flow_to_service(client: Client, to: Destination, service: Service) -> TraceS
     frontends = [(address, port.port) for address in addresses]
     if client.is_external and (number := port.node_port or port.host_port):
         frontends += [(address, number) for address in (client.node.ipv4, client.node.ipv6) if address]
+    if client.is_external and service.offers_cluster_ips:
+        frontends += [(address, port.port) for address in service.cluster_ips]
     if not frontends:
         raise BadInput(to.host, f"has no frontend address that {client.name} can reach from outside the cluster")
     return _first_flow(client, to, frontends, port.protocol)

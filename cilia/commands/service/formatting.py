@@ -41,6 +41,7 @@ def describe_options(service: Service) -> Iterator[str]:
     is_public = service.type is not ServiceType.CLUSTER_IP or service.external_ips
     lines = (
         (service.pending, f"pending: {service.pending}"),
+        (service.is_on_nodes, "LoadBalancer addresses: those of the nodes"),
         (True, f"algorithm: {chosen.algorithm}"),
         (chosen.algorithm is Algorithm.MAGLEV, f"Maglev table size: {chosen.maglev_size}"),
         (chosen.affinity_seconds, f"session affinity: {chosen.affinity_seconds} s"),

@@ -31,7 +31,7 @@ _NAMES: Final = (*_DEDICATED, "loadbalancer-mode", "tls-passthrough", "force-htt
 _KNOWN: Final = {prefix + name: name for prefix in _PREFIXES for name in _NAMES}
 _COPIED: Final = (
     *("lbipam.cilium.io/", "service.cilium.io/", "service.cilia.io/", *OLD_IPAM_NAMES.values()),
-    *("service.beta.kubernetes.io/", "service.kubernetes.io/", "cloud.google.com/"),
+    *("service.beta.kubernetes.io/", "service.kubernetes.io/", "cloud.google.com/", "io.cilium.nodeipam/"),
 )
 _CONTROLLER_RE: Final = re.compile(
     r"[^/]*(ingress|nginx|haproxy|traefik|konghq|contour|cilium|cilia)|kubernetes\.io/ingress\.(?!class)"

@@ -29,7 +29,9 @@ def place_ingress(state: State, ingress: Ingress) -> None:
     spec = (("type", "LoadBalancer"), ("externalTrafficPolicy", settings.traffic_policy))
     if (ingress.mode or settings.ingress_mode) == "shared":
         ingress, source, gateway = as_shared(ingress), "", f"{settings.shared_namespace}/{settings.shared_name}"
-        shared = (*spec, ("type", settings.shared_service_type))
+        shared: Pairs = (*spec, ("type", settings.shared_service_type))
+        if settings.shared_service_class:
+            shared += (("loadBalancerClass", settings.shared_service_class),)
         service, problem = _build_service(gateway, shared, (0, 0), settings.shared_labels, settings.shared_annotations)
     else:
         source, gateway = ingress.key, f"{ingress.namespace}/{shorten('cilium-ingress-' + ingress.name)}"

@@ -4,6 +4,7 @@ import re
 from collections.abc import Callable, Sequence
 from typing import Final
 
+from cilia.allocation.node_ipam import MAX_NODE_ADDRESSES
 from cilia.contracts.migration import Support
 from cilia.migration.parsed import parse_valid
 from cilia.migration.values.addresses import convert_addresses
@@ -42,6 +43,7 @@ _KEY_MAPPING: Final[dict[str, tuple[str, Callable[[Value], object]]]] = {
     "bgpControlPlane.enabled": ("bgp.enabled", boolean),
     "bpf.autoMount.enabled": ("agent.mountBpffs", boolean),
     "bpf.hostLegacyRouting": ("agent.settings.host_routing", lambda value: "stack" if boolean(value) else "auto"),
+    "bpf.lbExternalClusterIP": ("agent.settings.balancer.external_cluster_ips", boolean),
     "bpf.mapDynamicSizeRatio": ("agent.settings.maps.memory_share", lambda value: float(_RATIO_READER(value))),
     "bpf.root": ("agent.paths.bpffs", _PATH_READER),
     "cluster.id": ("services.identity.settings.cluster_id", number(0, 255)),
@@ -94,6 +96,7 @@ def convert(installation: Installation, objects: Sequence[Field] = (), pod_netwo
     for step in (
         _convert_routing,
         _convert_balancing,
+        _convert_node_ipam,
         _convert_api_servers,
         _convert_hubble,
         convert_dns,
@@ -146,6 +149,19 @@ def _convert_balancing(to: Conversion) -> None:
     ):
         if value := to.read(key, one_of(*known), ""):
             to.write(key, value, key)
+
+
+def _convert_node_ipam(to: Conversion) -> None:
+    switch, key = "nodeIPAM.enabled", "defaultLBServiceIPAM"
+    if is_on := to.read(switch, boolean, False):
+        to.report(switch, Support.DIFFERENT, f"a Service gets the addresses of at most {MAX_NODE_ADDRESSES} nodes")
+        to.write(switch, True)
+    default = to.read(key, one_of("lbipam", "nodeipam", "none"), "lbipam")
+    if default == "nodeipam" and is_on:
+        to.write(key, default, key)
+    elif default != "lbipam":
+        to.report(key, Support.UNSUPPORTED, "Services without a class use the pools")
+    to.accept("it is Cilia's default", switch, key)
 
 
 def _convert_api_servers(to: Conversion) -> None:

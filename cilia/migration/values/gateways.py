@@ -26,6 +26,7 @@ _READERS: Final[dict[str, dict[str, Callable[[Value], object]]]] = {
         "enableProxyProtocol": boolean,
         "enforceHttps": boolean,
         "loadbalancerMode": one_of("dedicated", "shared"),
+        "service.loadBalancerClass": matching(r"([a-z0-9.-]+/)?[\w.-]+", "a class such as io.cilium/node"),
         "service.name": _NAME,
         "service.type": matching("LoadBalancer|NodePort|ClusterIP", "LoadBalancer, NodePort or ClusterIP"),
         "xffNumTrustedHops": number(0, 255),
@@ -33,6 +34,7 @@ _READERS: Final[dict[str, dict[str, Callable[[Value], object]]]] = {
 }
 """The values that have the same name and meaning in Cilia's chart."""
 _PREFIXES: Final = {
+    "io.cilium.nodeipam",
     "lbipam.cilium.io",
     "nodeipam.cilium.io",
     "service.cilium.io",
@@ -68,7 +70,10 @@ def convert_gateways(to: Conversion) -> None:
 def _convert_ingress_service(to: Conversion) -> None:
     namespace = to.read("namespaceOverride", _NAME, to.installation.namespace)
     to.write(f"{_SERVICE}.namespace", namespace)  # pools and clients may name it
-    if "defaultSecretName" in (own := to.values["ingressController"]):
+    own = to.values["ingressController"]
+    if own["service"].get("type", "LoadBalancer") != "LoadBalancer":
+        own["service"].pop("loadBalancerClass", None)  # Cilium's chart ignores it too
+    if "defaultSecretName" in own:
         own.setdefault("defaultSecretNamespace", namespace)
     for table in ("labels", "annotations"):
         found = read_map(to, key := f"{_SERVICE}.{table}")

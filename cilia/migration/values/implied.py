@@ -9,7 +9,7 @@ from ipaddress import ip_network
 from typing import Final
 
 from cilia.contracts.migration import Support
-from cilia.migration.fields import child, subject_of, text_at
+from cilia.migration.fields import child, list_at, subject_of, text_at
 from cilia.migration.values.conversion import Conversion
 from cilia.migration.values.masquerade import AGENT_CONFIG, AGENT_SWITCH
 from cilia.migration.values.readers import any_networks, boolean
@@ -92,7 +92,9 @@ def check_switches(to: Conversion, objects: Sequence[Field], policies: Sequence[
     if "nodes" in users and to.read("nodeLabels", str, ""):
         to.report("nodeLabels", Support.UNSUPPORTED, f"{users['nodes']} also sees the nodes' other labels; review it")
     _check_host_ports(to, objects)
-    _check_probes(to, objects, has_pools="CiliumLoadBalancerIPPool" in users)
+    _check_cluster_ip_routes(to, objects)
+    uses_nodes = to.read("defaultLBServiceIPAM", str, "") == "nodeipam"
+    _check_probes(to, objects, assigns_addresses=uses_nodes or "CiliumLoadBalancerIPPool" in users)
     if "authentication" in users and "encryption" not in to.values:
         detail = f"{users['authentication']} drops traffic between nodes, unless you set encryption.enabled"
         to.report("authentication.enabled", Support.UNSUPPORTED, detail)
@@ -107,12 +109,22 @@ def _check_host_ports(to: Conversion, objects: Sequence[Field]) -> None:
             to.report(keys[0], Support.UNSUPPORTED, f"it is off, but Cilia opens the hostPort of {pod.name}; review it")
 
 
-def _check_probes(to: Conversion, objects: Sequence[Field], *, has_pools: bool) -> None:
+def _check_cluster_ip_routes(to: Conversion, objects: Sequence[Field]) -> None:
+    """Report advertised ClusterIPs that Cilium does not serve itself, but kube-proxy may."""
+    key = "bpf.lbExternalClusterIP"
+    for at in () if to.read(key, boolean, False) else objects:
+        entries = list_at(at, "spec", "advertisements") if text_at(at, "kind") == "CiliumBGPAdvertisement" else ()
+        if any(text_at(each) == "ClusterIP" for entry in entries for each in list_at(entry, "service", "addresses")):
+            detail = f"it is off, so Cilia does not advertise the ClusterIPs of {subject_of(at)}; turn it on for that"
+            to.report(key, Support.UNSUPPORTED, detail)
+
+
+def _check_probes(to: Conversion, objects: Sequence[Field], *, assigns_addresses: bool) -> None:
     """Report the Services whose external load balancer may probe kube-proxy's health port."""
     key = "kubeProxyReplacementHealthzBindAddr"
     for at in objects if to.read(key, str, "") else ():
         chosen = text_at(at, "spec", "loadBalancerClass")
-        is_external = not chosen.startswith("io.cilium/") if chosen else not has_pools
+        is_external = not chosen.startswith("io.cilium/") if chosen else not assigns_addresses
         if is_external and text_at(at, "spec", "type") == "LoadBalancer":
             detail = f"Cilia does not listen there; make the load balancer of {subject_of(at)} probe agent.port"
             to.report(key, Support.UNSUPPORTED, detail)

@@ -207,6 +207,15 @@ loadBalancer:
   # Algorithm that selects a backend: `random`, `maglev` or `least-loaded`.
   algorithm: random
 
+# LoadBalancers on the nodes' own addresses (docs/reference/node-ipam.md).
+nodeIPAM:
+  # Give the nodes' addresses to Services of the class `io.cilium/node`.
+  enabled: false
+
+# Source of addresses for LoadBalancers without a class: `lbipam` for the pools, or `nodeipam` for
+# the nodes. `nodeipam` needs `nodeIPAM.enabled`.
+defaultLBServiceIPAM: lbipam
+
 # DNS rules and `toFQDNs` (docs/guides/dns.md).
 dns:
   # Response to a query that policy denies: `nxdomain` or `refused`.
@@ -297,6 +306,8 @@ ingressController:
     namespace: ""
     # Type of the shared Service: `LoadBalancer`, `NodePort` or `ClusterIP`.
     type: LoadBalancer
+    # `loadBalancerClass` of the shared Service, such as `io.cilium/node`.
+    loadBalancerClass: ""
     # Labels of the shared Service.
     labels: {}
     # Annotations of the shared Service, such as `lbipam.cilium.io/ips`.

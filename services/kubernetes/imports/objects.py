@@ -101,6 +101,8 @@ class ImportedObject(Struct, frozen=True, gc=False):
     """Another controller assigns the Service's LoadBalancer addresses."""
     status_json: bytes = b"{}"
     """The whole status of a Gateway API object or an Ingress."""
+    is_on_nodes: bool = False
+    """The Service gets the addresses of nodes."""
 
 
 class _GenericObject(Part, frozen=True):

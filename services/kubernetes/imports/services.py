@@ -17,7 +17,7 @@ from cilia.balancing.addresses import FAMILIES, family_of
 from cilia.balancing.services import CILIA_LB_CLASSES
 from cilia.contracts.announcements import DEFAULT_CLASS
 from cilia.contracts.gateways import GATEWAY_ANNOTATION
-from cilia.contracts.services import Algorithm, Forwarding, ServiceType
+from cilia.contracts.services import NODE_CLASS, Algorithm, Forwarding, NodeIpam, ServiceType
 from cilia.policy.language.objects import write_json
 from cilia.policy.language.warnings import describe_unused_annotations
 from services.kubernetes.api.objects import Part
@@ -86,15 +86,24 @@ _SERVICE_DECODER: Final = msgspec.json.Decoder(_Service)
 
 
 def read_service(
-    text: Raw | bytes | str, defaults: Mapping[str, str] | None = None, *, has_gateways: bool = False
+    text: Raw | bytes | str,
+    defaults: Mapping[str, str] | None = None,
+    *,
+    has_gateways: bool = False,
+    node_ipam: NodeIpam = NodeIpam.DISABLED,
 ) -> ImportedObject:
     """Read a Service.
 
     Args:
         defaults: Annotations that it gets if it is reachable from outside and lacks them.
         has_gateways: Keep ``appProtocol``, which only gateways use.
+        node_ipam: Decides whether a LoadBalancer without a class gets the addresses of nodes.
     """
     found = _SERVICE_DECODER.decode(text)
+    if node_ipam is NodeIpam.DEFAULT and found.spec.type == ServiceType.LOAD_BALANCER:
+        found = replace(
+            found, spec=replace(found.spec, load_balancer_class=found.spec.load_balancer_class or NODE_CLASS)
+        )
     about, spec = found.metadata, found.spec
     is_headless, is_balancer = spec.cluster_ip == "None", spec.type == ServiceType.LOAD_BALANCER
     if spec.type == "ExternalName" or OTHER_PROXY in about.labels or (HEADLESS in about.labels and not is_headless):
@@ -107,16 +116,19 @@ def read_service(
     spec = _with_external_ips(spec, () if is_headless else tuple(filter(spec.has_family, spec.external_ips)))
     ingress = tuple(each for each in found.status.load_balancer.ingress if each.ip and spec.has_family(each.ip))
     foreign = _third_party_class(found) if is_balancer else None
-    if foreign or not is_balancer:
-        spec = replace(spec, load_balancer_class=foreign, load_balancer_ip=None)
-    heeded = _effective_annotations(is_balancer=is_balancer, is_foreign=bool(foreign))
+    is_on_nodes = is_balancer and spec.load_balancer_class == NODE_CLASS
+    if foreign or is_on_nodes or not is_balancer:
+        spec = replace(spec, load_balancer_class=NODE_CLASS if is_on_nodes else foreign, load_balancer_ip=None)
+    heeded = _effective_annotations(is_balancer=is_balancer, is_foreign=bool(foreign), is_on_nodes=is_on_nodes)
     annotations = {key: value for key, value in about.annotations.items() if key in heeded and value.strip()}
     if defaults and (spec.external_ips or spec.type != ServiceType.CLUSTER_IP):
         annotations = {**defaults, **annotations}
     status = {"loadBalancer": Balancer(ingress)} if foreign else None
     document = write_document(SERVICES, about, about.labels, annotations, spec=spec, status=status)
     rank = Rank.USUAL if foreign or not is_balancer else Rank.HOLDER if ingress else Rank.BALANCER
-    return ImportedObject(about.without_labels, document, found.status, rank, omissions, is_foreign=bool(foreign))
+    return ImportedObject(
+        about.without_labels, document, found.status, rank, omissions, is_foreign=bool(foreign), is_on_nodes=is_on_nodes
+    )
 
 
 def default_annotations(forwarding: Forwarding, algorithm: Algorithm) -> dict[str, str]:
@@ -157,17 +169,24 @@ def _with_external_ips(spec: _Spec, addresses: tuple[str, ...]) -> _Spec:
 
 def _third_party_class(found: _Service) -> str | None:
     if given := found.spec.load_balancer_class:
-        return None if given in CILIA_LB_CLASSES else given
+        return None if given in (*CILIA_LB_CLASSES, NODE_CLASS) else given
     return DEFAULT_CLASS if found.status.load_balancer.ingress and not found.status.condition(SATISFIED) else None
 
 
-def _effective_annotations(*, is_balancer: bool, is_foreign: bool) -> Collection[str]:
+def _effective_annotations(*, is_balancer: bool, is_foreign: bool, is_on_nodes: bool) -> Collection[str]:
     """Return the annotations that have an effect; charts put them on services of any type."""
     known = {*names.SERVICE_KEYS, *([names.RANGES] if is_balancer else [])}
-    return known if is_balancer and not is_foreign else known.difference(names.IPAM_KEYS, names.OLD_IPAM_NAMES.values())
+    if not is_on_nodes:
+        known.remove(names.NODE_SELECTOR)
+    uses_pools = is_balancer and not (is_foreign or is_on_nodes)
+    return known if uses_pools else known.difference(names.IPAM_KEYS, names.OLD_IPAM_NAMES.values())
 
 
 def _describe_unsupported(found: _Service) -> Iterator[str]:
     given = {key: value for key, value in found.metadata.annotations.items() if key not in OF_GATEWAYS}
-    uses_pools = found.spec.type == ServiceType.LOAD_BALANCER and not _third_party_class(found)
-    yield from describe_unused_annotations(given, names.used_annotations(given, uses_pools=uses_pools))
+    is_own = found.spec.type == ServiceType.LOAD_BALANCER and not _third_party_class(found)
+    uses_nodes = is_own and found.spec.load_balancer_class == NODE_CLASS
+    if uses_nodes and found.spec.load_balancer_ip:
+        yield "spec.loadBalancerIP has no effect, because the Service gets the nodes' addresses"
+    used = names.used_annotations(given, uses_pools=is_own and not uses_nodes, uses_nodes=uses_nodes)
+    yield from describe_unused_annotations(given, used)

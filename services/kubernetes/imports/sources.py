@@ -15,6 +15,7 @@ from msgspec import Raw
 from cilia.concurrency.time_slice import TimeSlice
 from cilia.contracts.kinds import KINDS, kind_of
 from cilia.contracts.service_objects import PoolSpec
+from cilia.contracts.services import NodeIpam
 from services.kubernetes.api import resources
 from services.kubernetes.api.optional import OptionalReflector
 from services.kubernetes.config import GatewaysConfig
@@ -50,10 +51,14 @@ class Sources:
         reflectors: The reflector of each kind.
     """
 
-    def __init__(self, watches: Watches, service_defaults: Mapping[str, str], gateways: GatewaysConfig) -> None:
+    def __init__(
+        self, watches: Watches, service_defaults: Mapping[str, str], gateways: GatewaysConfig, *, node_ipam: NodeIpam
+    ) -> None:
         readers: dict[resources.Resource, Callable[[Raw], ImportedObject | None]] = {
             **{each: partial(read_generic_object, each) for each in resources.IMPORTED.values()},
-            resources.SERVICES: partial(read_service, defaults=service_defaults, has_gateways=gateways.is_enabled),
+            resources.SERVICES: partial(
+                read_service, defaults=service_defaults, has_gateways=gateways.is_enabled, node_ipam=node_ipam
+            ),
             resources.ENDPOINT_SLICES: partial(read_slice, has_gateways=gateways.is_enabled),
         }
         self.reflectors = {

@@ -118,7 +118,7 @@ class StatusWriter:
             warnings["Refused"] = "; ".join(filter(None, (refusal.problem.message, stand_in)))
         elif finding and finding.state.unenforced:
             warnings["PartlyEnforced"] = conditions.describe_unenforced(finding.state.unenforced)
-        elif self._inventory.pools and not found.is_foreign:  # otherwise a cloud controller assigns addresses
+        elif found.is_on_nodes or (self._inventory.pools and not found.is_foreign):  # or a cloud assigns addresses
             warnings["NoAddress"] = self._addresses(key).pending
         if kind_of(key) == ServiceSpec.kind:
             warnings |= {each.reason: each.message for each in self._derived.get(key) or () if each.is_problem}

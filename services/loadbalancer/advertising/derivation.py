@@ -154,7 +154,7 @@ class AnnouncementTables:
             chosen = set(service.announced_ips)
             for choice, family in self._choices:
                 chosen |= {each for each in choice.addresses_of(name, service) if family_of(each) == family}
-            new = set(map(self._pool_of, set(service.balancer_ips) - chosen)) - {conditions.NO_POOL}
+            new = set(map(self._pool_of, set(service.exclusive_ips) - chosen)) - {conditions.NO_POOL}
             for each in chosen if service.has_backends or not service.balancing.external_local else ():
                 expected.setdefault(self._pool_of(each), set()).add(each)
         for each in old ^ new:

@@ -112,10 +112,10 @@ class Objects:
             return replace(export, networks=networks) if networks else None
         if entry.selector is None:
             return None
-        kinds = entry.addresses
+        kinds = (each in entry.addresses for each in ("LoadBalancerIP", "ExternalIP", "ClusterIP"))
         return replace(
             export,
-            services=ServiceChoice(BGP_CLASS, entry.selector, "LoadBalancerIP" in kinds, "ExternalIP" in kinds),
+            services=ServiceChoice(BGP_CLASS, entry.selector, *kinds),
             aggregation=entry.aggregation_ipv4 if export.family == 4 else entry.aggregation_ipv6,
         )
 

@@ -87,7 +87,8 @@ def plan_objects(
         raise NoCapacity("", "text", count, f"objects would be stored; the limit per cluster is {MAX_OBJECTS:,}")
     changed = {each.key: desired[each.key] for each in changes if each.action is not ChangeAction.UNCHANGED}
     specs = {key: new.spec if new else None for key, new in changed.items()}
-    draft = Draft(catalog, Networks(config.networks, cache.pod_pools, cache.topology.node_at), cache.head.cursors)
+    networks = Networks(config.networks, cache.pod_pools, cache.topology.node_at)
+    draft = Draft(catalog, networks, cache.head.cursors, candidates=cache.candidates)
     yield from allocate(
         draft, specs, max_pending=min(config.etcd.max_txn_ops - OVERHEAD - 2 * len(changed), MAX_SERVED)
     )

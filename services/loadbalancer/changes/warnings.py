@@ -5,13 +5,13 @@ from typing import Final
 
 from cilia.allocation.catalog import key_of, service_of
 from cilia.allocation.draft import Draft
-from cilia.balancing.annotations import GLOBAL
+from cilia.balancing.annotations import GLOBAL, NODE_SELECTOR
 from cilia.balancing.warnings import object_warnings
 from cilia.concurrency.time_slice import Steps
 from cilia.contracts.labels import DEFAULT_SOURCE, Label
 from cilia.contracts.redirects import RedirectSpec
 from cilia.contracts.service_objects import ServiceObject, ServiceSpec, SliceSpec
-from cilia.contracts.services import Affinity, Service
+from cilia.contracts.services import NODE_CLASS, Affinity, Service
 from cilia.label_filter import read_label_filter
 from cilia.net.spans import family_of
 from services.loadbalancer.tables.cache import Cache
@@ -56,10 +56,12 @@ def _object_warnings(cache: Cache, draft: Draft, spec: ServiceSpec | SliceSpec) 
         for name in sorted(spec.ports.keys() - {port.name for port in service.ports}):
             yield f"the Service has no port named {name!r}"
         return
+    if spec.node_selector and not service.is_on_nodes:
+        yield f"the annotation {NODE_SELECTOR} has no effect without loadBalancerClass: {NODE_CLASS}"
     if service.pending:
         yield f"the Service is pending: {service.pending}"
     if cache.tables.name_policies and (capturing := capturing_addresses(service, draft.pools.values())):
-        yield capture_condition(capturing).message
+        yield capture_condition(service, capturing).message
     choices = service.balancing
     if not choices.is_global and (choices.clusters or choices.cluster_affinity is not Affinity.NONE):
         yield f"the Service uses no remote-cluster backends, because it lacks the annotation {GLOBAL}: 'true'"

@@ -21,16 +21,26 @@ from services.loadbalancer.state.topology import Topology, ring_point
 
 
 def choose_nodes(
-    gateway: str, count: int, topology: Topology, *, current: Sequence[str], serving: Container[str]
+    gateway: str,
+    count: int,
+    topology: Topology,
+    *,
+    current: Sequence[str],
+    serving: Container[str],
+    allowed: Container[str] | None = None,
 ) -> tuple[str, ...]:
     """Return the nodes that must run a replica.
 
     A usable node keeps its replica. Any other node keeps a serving replica until all chosen nodes
     serve, or for as long as no node is usable.
+
+    Args:
+        allowed: With node IPAM, the nodes whose addresses the gateway may have.
     """
 
     def is_usable(node: str) -> bool:
-        return topology.is_live(node) and topology.sites[node].accepts_gateways
+        is_allowed = allowed is None or node in allowed
+        return is_allowed and topology.is_live(node) and topology.sites[node].accepts_gateways
 
     chosen = sorted(filter(is_usable, current), key=lambda node: node not in serving)[:count]
     if len(chosen) < count:

@@ -87,7 +87,7 @@ def _selectors_of(spec: AnySpec) -> list[str]:
             return [spec.node_selector, spec.rule.services.selector]
         case RedirectSpec():
             return [spec.selector]
-        case ClusterConfigSpec():
+        case ClusterConfigSpec() | ServiceSpec():
             return [spec.node_selector]
         case PeerConfigSpec():
             return [selector for _, selector in spec.advertisements]

@@ -12,12 +12,14 @@ from typing import Final, TypeVar
 
 from msgspec.json import Decoder, decode
 
+from cilia.allocation.candidates import Candidates
 from cilia.allocation.catalog import Catalog, key_of
 from cilia.allocation.index import assign
 from cilia.allocation.networks import PodPool
 from cilia.allocation.pod_pools import AddressSpace
 from cilia.allocation.records import Claim, Mark
 from cilia.concurrency.time_slice import Steps
+from cilia.contracts.announcement_objects import AdvertisementSpec
 from cilia.contracts.announcements import Condition
 from cilia.contracts.gateway_secrets import SecretAccess, SecretCheck, access_keys, check_keys
 from cilia.contracts.mesh import Membership, Remote
@@ -108,6 +110,7 @@ class Cache:
         self.unreadable.clear()
         self.catalog, self.pods, self.topology, self.remotes = Catalog(), Pods(), Topology(), RemoteBackends()
         self.tables = ServiceTables(self.catalog, self.pods, self.topology, self.remotes)
+        self.candidates = Candidates(self.tables.find_serving_nodes)
         self.advertising = AnnouncementTables(self.catalog, self.tables.services)
         self.gateways = GatewayTables(self.catalog, self._settings)
         self.egress = EgressTables(self.catalog, is_enabled=self._has_egress)
@@ -137,7 +140,11 @@ class Cache:
             for spec in self.catalog.pod_pools.values():
                 self.tables.conditions.set(spec.key, pod_pool_condition(spec, space))
                 yield
-        return (yield from self.tables.recompute())
+        changed = yield from self.tables.recompute()
+        if on_nodes := self.catalog.on_nodes:
+            local = {name for name, held in on_nodes.items() if held.service.balancing.external_local}
+            self.candidates.version += any(key.service in local for key in changed.backends)
+        return changed
 
     @property
     def conditions(self) -> dict[str, tuple[Condition, ...]]:
@@ -197,6 +204,18 @@ class Cache:
         if key.startswith(PoolSpec.kind):
             for service in self.catalog.public:
                 self.tables.mark_dirty(service)
+        elif key.startswith(AdvertisementSpec.kind):
+            self._apply_advertisement(key, found.spec if found else None)
+
+    def _apply_advertisement(self, key: str, spec: object) -> None:
+        """An unreadable advertisement may list ClusterIPs, and the nodes keep its routes."""
+        adverts = self.tables.cluster_ip_adverts
+        had_any = bool(adverts)
+        is_listed = spec.lists_cluster_ips if isinstance(spec, AdvertisementSpec) else key in self.catalog.damaged
+        (adverts.add if is_listed else adverts.discard)(key)
+        if had_any != bool(adverts):
+            for service in self.catalog.specs:
+                self.tables.mark_dirty(service)
 
     def _apply_cluster_policy(self, name: str, event: Event) -> None:
         policies = self.tables.name_policies
@@ -207,7 +226,9 @@ class Cache:
                 self.tables.mark_dirty(service)
 
     def _apply_allocation(self, service: str, event: Event) -> None:
+        was_public = service in self.catalog.public
         self.catalog.set_allocation(service, self._read(event, read_allocation))
+        self.candidates.version += was_public or service in self.catalog.public  # it may free a node's port
         self.gateways.on_object_change(key_of(service))
         self.tables.outdated.add(service)
 
@@ -259,12 +280,14 @@ class Cache:
         row = _NODE_DECODER.decode(event.record.value) if site else None
         self.advertising.set_node(node, row)
         self.egress.set_node(node, row)
+        self.candidates.set_node(node, row)
         self.tables.touch_spans(self.topology.update(node, site, is_stale=node in self.topology.stale))
 
     def _apply_node_labels(self, node: str, event: Event) -> None:
         labels = self._read(event, _NODE_LABELS_DECODER.decode)
         self.advertising.set_labels(node, labels)
         self.egress.set_labels(node, labels)
+        self.candidates.set_labels(node, labels)
 
     def _apply_api_server(self, prefix: str, event: Event) -> None:
         assign(self.tables.api_servers, prefix, self._read(event, lambda _: str(ip_interface(prefix).ip)))

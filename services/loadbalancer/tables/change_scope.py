@@ -9,6 +9,7 @@ from cilia.contracts.names import display_key
 from cilia.contracts.pod_pools import PodPoolSpec
 from cilia.contracts.redirects import RedirectSpec
 from cilia.contracts.service_objects import PoolSpec, ServiceSpec, SliceSpec
+from cilia.contracts.services import NODE_CLASS
 from services.loadbalancer.tables.cache import Cache
 
 
@@ -44,7 +45,7 @@ def describe_unready(cache: Cache, keys: Collection[str]) -> Iterator[str]:
         # The addresses of another load balancer class are not Cilia's to assign.
         if (
             isinstance(spec, ServiceSpec)
-            and not spec.balancer_class
+            and spec.balancer_class in ("", NODE_CLASS)
             and (held := cache.catalog.pending.get(service_of(spec)))
         ):
             yield f"{display_key(key)}: {held.service.pending}"

@@ -17,7 +17,7 @@ from cilia.allocation.index import Index, assign
 from cilia.concurrency.time_slice import Steps, drain
 from cilia.contracts.mesh import SharedBackend
 from cilia.contracts.node_addresses import API_SERVICE
-from cilia.contracts.services import Backend, BackendKey, Service, ServiceType
+from cilia.contracts.services import Backend, BackendKey, BackendState, Service, ServiceType
 from cilia.net.spans import Span
 from services.loadbalancer.state.placements import Placement, read_placement
 from services.loadbalancer.state.pods import Pod, Pods
@@ -65,6 +65,8 @@ class ServiceTables:
         left_out: For each Service, the number of remote backends that do not fit into the maps.
         suspended: For each suspended redirect policy's row, the new owner of its address.
         name_policies: The ClusterNetworkPolicies with ``domainNames`` (:mod:`.dns_capture`).
+        cluster_ip_adverts: The BGP advertisements of ClusterIPs. Their selectors need the labels of
+            all Services, which are otherwise not sent to the nodes.
     """
 
     def __init__(self, catalog: Catalog, pods: Pods, topology: Topology, remotes: RemoteBackends) -> None:
@@ -83,6 +85,7 @@ class ServiceTables:
         self.suspects: dict[str, bool] = {}
         self.suspended: dict[str, str] = {}
         self.name_policies: set[str] = set()
+        self.cluster_ip_adverts: set[str] = set()
         self.placements: dict[str, Placement] = {}
         """The Services that the loadbalancer has made for gateways."""
         self.conditions = Conditions()
@@ -98,6 +101,11 @@ class ServiceTables:
     def mark_dirty(self, service: str, addresses: Iterable[str] = ()) -> None:
         """Mark a Service's row, and its backends at ``addresses``, for recomputation."""
         self._touched.setdefault(service, set()).update(addresses)
+
+    def find_serving_nodes(self, service: str) -> set[str]:
+        """Return the local nodes that have a ready backend of a Service."""
+        rows = (self.backends[key] for keys, _ in self._derived[service].values() for key in keys)
+        return {each.node for each in rows if each.state is BackendState.ACTIVE and each.weight and not each.cluster}
 
     def touch_spans(self, spans: Iterable[Span]) -> None:
         """Mark the rows that depend on the given spans of the topology for recomputation."""
@@ -218,9 +226,13 @@ class ServiceTables:
                 roster.service, has_backends=bool(self._derived[name]), announced_ips=self._announced(roster.service)
             )
             row = self._without_dns_capture(name, row)
+            if self.cluster_ip_adverts and row.cluster_ips:
+                labels = self._catalog.specs[name].labels
+                row = replace(row, labels=tuple(sorted(labels.items())), offers_cluster_ips=True)
             if row.balancer_ips or row.external_ips:
                 labels, document = self._catalog.specs[name].labels, self._catalog.objects[key_of(name)].document
-                row = replace(row, labels=tuple(sorted(labels.items())), balancer_class=balancer_class_of(document))
+                chosen = row.balancer_class or balancer_class_of(document)
+                row = replace(row, labels=tuple(sorted(labels.items())), balancer_class=chosen)
         elif name in self._catalog.specs or key_of(name) in self._catalog.damaged:
             row = FROZEN
         if self._catalog.redirects[name]:
@@ -234,7 +246,7 @@ class ServiceTables:
     def _without_dns_capture(self, name: str, row: Service) -> Service:
         """Mark the external IPs that could capture queries, and update the Service's condition."""
         found = capturing_addresses(row, self._catalog.pools.values()) if self.name_policies else []
-        self.conditions.set(key_of(name), capture_condition(found) if found else None)
+        self.conditions.set(key_of(name), capture_condition(row, found) if found else None)
         return replace(row, outside_dns_ips=tuple(found)) if found else row
 
     def _with_redirects(self, name: str, row: Service | None) -> Service | None:
@@ -262,5 +274,5 @@ class ServiceTables:
         return replace(row, redirects=tuple(resolve_redirect(spec, row) for spec in policies))
 
     def _announced(self, service: Service) -> tuple[str, ...]:
-        pools, public = self._catalog.pools.values(), dict.fromkeys(service.balancer_ips + service.external_ips)
+        pools, public = self._catalog.pools.values(), dict.fromkeys(service.exclusive_ips + service.external_ips)
         return tuple(each for each in public if (pool := pool_with(pools, each)) and pool.spec.announces)

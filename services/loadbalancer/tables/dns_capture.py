@@ -31,17 +31,19 @@ def has_domain_names(value: bytes) -> bool:
 
 
 def capturing_addresses(service: Service, pools: Collection[BalancerPool]) -> list[str]:
-    """Return the external IPs of a DNS Service that no administrator has put into a pool."""
+    """Return a DNS Service's node addresses, and its external IPs that are in no pool."""
     if all(each.port != DNS_PORT for each in service.ports):
         return []
-    return [each for each in service.external_ips if not pool_with(pools, each)]
+    of_nodes = service.balancer_ips if service.is_on_nodes else ()
+    return [*of_nodes, *(each for each in service.external_ips if not pool_with(pools, each))]
 
 
-def capture_condition(addresses: Collection[str]) -> Condition:
+def capture_condition(service: Service, addresses: Collection[str]) -> Condition:
     """Return the condition of a Service whose external IPs serve DNS only to outside clients."""
+    field = "status.loadBalancer" if service.is_on_nodes and service.balancer_ips else "spec.externalIPs"
     return ready_condition(
         "OutsideOnly",
-        f"spec.externalIPs: {', '.join(addresses)}: port {DNS_PORT} is served only to clients outside the cluster "
+        f"{field}: {', '.join(addresses)}: port {DNS_PORT} is served only to clients outside the cluster "
         "while a ClusterNetworkPolicy has domainNames, because it could capture DNS queries; "
         "let pods use the ClusterIP, or put the address into a LoadBalancer pool",
     )

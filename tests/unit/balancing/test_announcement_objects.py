@@ -85,7 +85,6 @@ def test_invalid_bgp_or_l2_manifest_error_names_the_field(manifest, path, reason
     [
         (l2_policy(loadBalancerIPs=False), "announces nothing"),
         (advertisement({"advertisementType": "CiliumPodIPPool"}), "has no selector"),
-        (advertisement(ALL_SERVICES | {"service": {"addresses": ["ClusterIP"]}}), "ClusterIPs are not advertised"),
     ],
 )
 def test_bgp_or_l2_manifest_field_without_effect_gets_warning(manifest, warning):

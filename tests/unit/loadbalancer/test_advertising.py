@@ -17,7 +17,7 @@ from laboratory.bgp.manifests import (
     peer_config,
 )
 from services.loadbalancer.advertising.conditions import CONFIRMED, unannounced_condition
-from tests.unit.loadbalancer.world import KEYS, POOL, World, balancer, finish, pool
+from tests.unit.loadbalancer.world import KEYS, POOL, World, balancer, finish, pool, service
 
 EAST = {"matchLabels": {ZONE_LABEL: "east"}}
 
@@ -41,6 +41,21 @@ class AdvertisingWorld(World):
     def problems(self):
         found = ((key, each) for key, conditions in self.conditions.items() for each in conditions)
         return {(key.rpartition("/")[2], each.reason) for key, each in found if each.is_problem}
+
+
+def test_cluster_ip_services_carry_their_labels_only_while_an_advertisement_lists_cluster_ips():
+    world, web = AdvertisingWorld(), service()
+    web["metadata"]["labels"] = {"shown": "yes"}
+    entry = {"advertisementType": "Service", "service": {"addresses": ["ClusterIP"]}, "selector": {}}
+    world.apply(web, cluster_config(), peer_config(), advertisement())
+    plain = world.row()
+    world.apply(advertisement(entry))
+    choice = world.rows["n1"].exports[0].services
+    assert (world.row().labels, plain.labels) == ((("shown", "yes"),), ())
+    assert choice.cluster_ips_of("shop/web", world.row()) == plain.cluster_ips
+    assert not choice.cluster_ips_of("shop/web", plain)  # a selector must not see a row without its labels
+    world.apply(advertisement())
+    assert world.row() == plain
 
 
 @pytest.fixture

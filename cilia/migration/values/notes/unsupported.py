@@ -42,7 +42,7 @@ _SERVICES: Final = (
     ),
     (
         "the shared Service of Ingresses cannot have this field",
-        "ingressController.service: insecureNodePort secureNodePort loadBalancerClass allocateLoadBalancerNodePorts=true",
+        "ingressController.service: insecureNodePort secureNodePort allocateLoadBalancerNodePorts=true",
     ),
     ("these BGP sessions do not start; write a CiliumBGPClusterConfig", "bgp.enabled=false"),
     (
@@ -51,9 +51,6 @@ _SERVICES: Final = (
     ),
     ("router IDs do not come from a pool", "bgpControlPlane.routerIDAllocation: mode=default ipPool"),
     ("pod addresses are not announced by ARP", "l2podAnnouncements.enabled=false"),
-    ("Services of the class io.cilium/node get no address", "nodeIPAM.enabled=false"),
-    ("Services without a class use the pools", "defaultLBServiceIPAM=lbipam"),
-    ("ClusterIPs are not reachable from outside", "bpf.lbExternalClusterIP=false"),
     ("source ranges do not restrict ClusterIPs", "bpf.lbSourceRangeAllTypes=false"),
     ("Cilia enforces the loadBalancerSourceRanges that Cilium ignores", "svcSourceRangeCheck=true"),
     ("Cilia enforces the internalTrafficPolicy that Cilium ignores", "enableInternalTrafficPolicy=true"),

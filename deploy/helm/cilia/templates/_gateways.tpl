@@ -54,6 +54,7 @@ loadbalancer:
   ingress.default_secret: {{ printf "%s/%s" ($ingress.defaultSecretNamespace | default $.Release.Namespace) . | toJson }}
   {{- end }}
   ingress.service_namespace: {{ ($ingress.service).namespace | default .Release.Namespace | toJson }}
+  ingress.service_class: {{ ($ingress.service).loadBalancerClass | default nil | toJson }}
   {{- range list "name" "type" "labels" "annotations" }}
   ingress.service_{{ . }}: {{ get ($ingress.service | default dict) . | default nil | toJson }}
   {{- end }}

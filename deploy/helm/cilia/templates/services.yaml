@@ -29,6 +29,13 @@
 {{- $_ := set $special.kubernetes "service_forwarding" .mode }}
 {{- $_ := set $special.kubernetes "service_algorithm" .algorithm }}
 {{- end }}
+{{- if (.Values.nodeIPAM).enabled }}
+{{- $mode := ternary "default" "enabled" (eq (toString .Values.defaultLBServiceIPAM) "nodeipam") }}
+{{- $_ := set $special.kubernetes "node_ipam" $mode }}
+{{- $_ := set $special.loadbalancer "node_ipam" $mode }}
+{{- else if eq (toString .Values.defaultLBServiceIPAM) "nodeipam" }}
+{{- fail "defaultLBServiceIPAM: nodeipam needs nodeIPAM.enabled: true" }}
+{{- end }}
 {{- if (.Values.bgp).enabled }}
 {{- $_ := set $special.kubernetes "bgp_secrets_namespace" .Values.bgp.secretsNamespace }}
 {{- end }}

@@ -27,7 +27,11 @@ class ChangeCheck:
     def addresses(self) -> set[str]:
         """The public addresses that the change concerns. Read it once the Services have arrived."""
         services = (self._views[name].service for name in self._names if name in self._views)
-        return {address for each in services for address in each.balancer_ips + each.external_ips}
+        return {
+            address
+            for each in services
+            for address in each.balancer_ips + each.external_ips + (each.cluster_ips if each.offers_cluster_ips else ())
+        }
 
     def concerns(self, name: str) -> bool:
         """Return True if a Service is in the scope."""
@@ -37,5 +41,8 @@ class ChangeCheck:
         """Return the addresses that some announcement rules select, of all Services."""
         views = self._views.select_public().items() if choices else ()
         return {
-            address for name, view in views for each in choices for address in each.addresses_of(name, view.service)
+            address
+            for name, view in views
+            for each in choices
+            for address in each.addresses_of(name, view.service) + each.cluster_ips_of(name, view.service)
         }

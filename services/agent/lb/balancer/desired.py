@@ -43,19 +43,20 @@ IS_REMOTE: Final = int(BackendFlag.IS_REMOTE)
 
 def build_entries(view: ServiceView, here: Place) -> Entries:
     """Return all map entries that a Service needs on a node."""
-    return build_plain_entries(view) or build_any_entries(view, here)
+    return build_plain_entries(view, is_exposed=here.exposes_cluster_ips) or build_any_entries(view, here)
 
 
 def build_any_entries(view: ServiceView, here: Place) -> Entries:
     """Compute :func:`build_entries` for a Service with any options."""
     draft = _EntryBuilder(view.service)
-    for route in routes_of(view, here.node):
+    for route in routes_of(view, here.node, exposes_cluster_ips=here.exposes_cluster_ips):
         draft.add_route(route, here)
     for policy, route in redirected_routes(view):
         draft.add_redirect(policy, route)
-    for address in view.service.balancer_ips + view.service.external_ips:
+    exposed = view.service.cluster_ips if here.exposes_cluster_ips else ()
+    for address in view.service.exclusive_ips + view.service.external_ips + exposed:
         draft.add_address(address, is_external=True)
-    for address in view.service.cluster_ips + view.service.balancer_ips:
+    for address in view.service.cluster_ips + view.service.exclusive_ips:
         draft.add_address(address, is_external=False)
     return draft.finish()
 

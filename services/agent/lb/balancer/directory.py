@@ -45,7 +45,7 @@ class ServiceViews(Mapping[str, ServiceView]):
     """Views by name. Each access decodes a view, so a reader must not iterate over all values.
 
     Attributes:
-        public: Names of the Services with LoadBalancer or external addresses.
+        public: Names of the Services with addresses that may be announced.
         remote: Names of the Services with backends in other clusters.
     """
 
@@ -68,7 +68,7 @@ class ServiceViews(Mapping[str, ServiceView]):
         return ServiceView(*_decode(inflate(view))) if isinstance(view, bytes) else view  # type: ignore[arg-type]
 
     def select_public(self) -> dict[str, ServiceView]:
-        """Return the views of the Services with LoadBalancer or external addresses."""
+        """Return the views of the Services with addresses that may be announced."""
         return {name: self[name] for name in self.public}
 
     def put(self, name: str, view: ServiceView | None) -> None:
@@ -80,7 +80,7 @@ class ServiceViews(Mapping[str, ServiceView]):
             return
         service = view.service
         self._views[name] = view if view.host_addresses or view.redirects else deflate((service, view.backends))
-        if service.balancer_ips or service.external_ips or service.announced_ips:
+        if service.balancer_ips or service.external_ips or service.announced_ips or service.offers_cluster_ips:
             self.public.add(name)
         if any(map(_cluster_of, view.backends.values())):
             self.remote.add(name)

@@ -17,10 +17,11 @@ Targets = Mapping[Target, Backend]
 
 
 class Place(NamedTuple):
-    """The name and zone of this node."""
+    """The facts about this node that its Service entries depend on."""
 
     node: str
     zone: str = ""
+    exposes_cluster_ips: bool = False
 
 
 def eligible_backends(backends: Targets, here: Place, choices: Balancing, *, is_local: bool) -> Targets:

@@ -3,7 +3,7 @@
 =========================  =====================  =====================================
 frontend                   pods and the node      traffic from an uplink
 =========================  =====================  =====================================
-ClusterIP                  internal policy        not served
+ClusterIP                  internal policy        internal policy, if it is exposed
 NodePort                   all backends           external policy
 LoadBalancer, ExternalIP   all backends           external policy, and source ranges
 HostPort                   this node's backends   this node's backends
@@ -58,14 +58,17 @@ class Route(NamedTuple):
     backends: Targets
 
 
-def routes_of(view: ServiceView, node: str) -> Iterator[Route]:
+def routes_of(view: ServiceView, node: str, *, exposes_cluster_ips: bool = False) -> Iterator[Route]:
     """Yield the routes that a Service has on a node."""
     for cluster_ip in view.service.cluster_ips:
         is_ipv6 = ":" in cluster_ip
         for index, port in enumerate(view.service.ports):
             backends = _port_backends(view, index, is_ipv6)
             is_hosted = bool(port.host_port) and any(each.node == node for each in backends.values())
-            yield Route(port.protocol, list(_frontends(view.service, port, cluster_ip, is_hosted)), backends)
+            frontends = list(_frontends(view.service, port, cluster_ip, is_hosted))
+            if exposes_cluster_ips:
+                frontends.append(frontends[0]._replace(is_external=True))
+            yield Route(port.protocol, frontends, backends)
     for index, address in enumerate(view.host_addresses):
         port = view.service.ports[index]
         yield Route(port.protocol, list(_host_frontends(address, port)), _port_backends(view, index, ":" in address))

@@ -28,12 +28,16 @@ _backend, _slot_key, _slot = structs.BACKEND_FORMAT.pack, structs.SLOT_KEY_FORMA
 _frontend_key, _frontend = structs.FRONTEND_KEY_FORMAT.pack, structs.FRONTEND_FORMAT.pack
 
 
-def build_plain_entries(view: ServiceView) -> Entries | None:
-    """Return the map entries of a Service, or None if it is not plain."""
+def build_plain_entries(view: ServiceView, *, is_exposed: bool = False) -> Entries | None:
+    """Return the map entries of a Service, or None if it is not plain.
+
+    Args:
+        is_exposed: Clients outside the cluster may use the ClusterIPs.
+    """
     service, rows, host_addresses, redirects = view
     if host_addresses or redirects or service.balancer_ips or service.external_ips or service.balancing != _DEFAULTS:
         return None
-    number = service.id
+    number, scopes = service.id, (0, 1) if is_exposed else (0,)
     backends: dict[bytes, bytes] = {}
     frontends: dict[bytes, bytes] = {}
     slots: set[bytes] = set()
@@ -51,10 +55,12 @@ def build_plain_entries(view: ServiceView) -> Entries | None:
             if _QUARANTINED in states.values():
                 return None
             name, count = _add_backends(number, port.protocol, states, backends, slots)
-            at = _frontend_key(address, htons(port.port), port.protocol, 0)
-            frontends[at] = at + _frontend(number, 0, name, 0, 0, count, _REJECTS)
-        at = _frontend_key(address, 0, 0, 0)
-        frontends[at] = at + _frontend(number, 0, 0, 0, 0, 0, 0)
+            for scope in scopes:
+                at = _frontend_key(address, htons(port.port), port.protocol, scope)
+                frontends[at] = at + _frontend(number, 0, name, 0, 0, count, _REJECTS)
+        for scope in scopes:
+            at = _frontend_key(address, 0, 0, scope)
+            frontends[at] = at + _frontend(number, 0, 0, 0, 0, 0, 0)
     if not frontends:
         return None
     join = b"".join

@@ -56,6 +56,10 @@ class BalancerConfig(Struct, frozen=True, kw_only=True):
     """IPv4 networks or addresses of the nodes to which routers send Service traffic. Only these get
     copies of ICMP errors. If empty, all nodes do. Set it if ECMP is used with more than 64 nodes.
     """
+    external_cluster_ips: bool = False
+    """Serve ClusterIPs also to clients outside the cluster. Only nodes with this setting advertise
+    ClusterIPs by BGP. With DSR, it must be equal on all nodes.
+    """
 
     def __post_init__(self) -> None:
         check_range(

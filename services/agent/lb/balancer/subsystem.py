@@ -62,7 +62,7 @@ class BalancerSubsystem(Subsystem):
         self, config: Config, kernel: Kernel, node: NodeSubsystem, count_endpoints: Callable[[], int], maps: ServiceMaps
     ) -> None:
         labels = dict(label.partition("=")[::2] for label in config.labels)
-        here = Place(config.node, labels.get(ZONE_LABEL, ""))
+        here = Place(config.node, labels.get(ZONE_LABEL, ""), config.balancer.external_cluster_ips)
         self._kernel, self._nodes, self._count_endpoints = kernel, node.tables.nodes, count_endpoints
         self._services = TableStream(node.bus, SERVICES, SHARDS)
         self._backends = TableStream(node.bus, BACKENDS, SHARDS)

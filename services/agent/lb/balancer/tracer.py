@@ -46,7 +46,8 @@ class Tracer:
         name = self.names.get(entry.service, "") if entry else ""
         if name and (redirected := trace_redirect(flow, name, self.views[name], self.here)):
             return redirected
-        for route in routes_of(self.views[name], self.here.node) if name else ():
+        exposes = self.here.exposes_cluster_ips
+        for route in routes_of(self.views[name], self.here.node, exposes_cluster_ips=exposes) if name else ():
             for frontend in route.frontends:
                 if key == (parse_packed(frontend.address), frontend.port, route.protocol, frontend.is_external):
                     service = self.views[name].service

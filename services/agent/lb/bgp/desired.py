@@ -6,9 +6,11 @@ from enum import Enum, auto
 from ipaddress import ip_network
 from typing import Final, NamedTuple
 
+from msgspec.structs import replace
+
 from cilia.bird.config import STANDBY, RouteClass
 from cilia.contracts.announcements import Attributes, Export, selects
-from cilia.contracts.services import BackendState
+from cilia.contracts.services import BackendState, Service
 from cilia.net.spans import family_of
 from services.agent.lb.balancer.directory import ServiceView
 
@@ -74,16 +76,30 @@ def service_adverts(
     A drained node keeps its ``Local`` routes as a last resort, because its pods keep running and
     may be the only backends.
     """
-    is_local = view.service.balancing.external_local
-    for export in exports if is_local or drain is not DrainState.DONE else ():
-        for address in export.services.addresses_of(name, view.service) if export.services else ():
-            if family_of(address) != export.family or (is_local and not _has_backend(view, node, export.family)):
+    for export in exports:
+        for address, is_local in _select_addresses(export, name, view.service):
+            is_served = _has_backend(view, node, export.family) if is_local else drain is not DrainState.DONE
+            if family_of(address) != export.family or not is_served:
                 continue
             network = ip_network(address)
             if export.aggregation is not None and not is_local:
                 network = network.supernet(new_prefix=export.aggregation)
             is_aggregate, is_leaving = network.prefixlen < network.max_prefixlen, drain is not DrainState.NONE
             yield PrefixAdvert(str(network), export.peer_config, export.attributes, is_aggregate, is_leaving)
+
+
+def without_cluster_ips(exports: Iterable[Export]) -> tuple[Export, ...]:
+    """Return the exports of a node that serves no ClusterIP to outside clients."""
+    return tuple(
+        replace(each, services=replace(each.services, cluster_ips=False)) if each.services else each for each in exports
+    )
+
+
+def _select_addresses(export: Export, name: str, service: Service) -> Iterator[tuple[str, bool]]:
+    """Yield each selected address, with True if its traffic policy is Local."""
+    if choice := export.services:
+        yield from ((each, service.balancing.external_local) for each in choice.addresses_of(name, service))
+        yield from ((each, service.balancing.internal_local) for each in choice.cluster_ips_of(name, service))
 
 
 def _has_backend(view: ServiceView, node: str, family: int) -> bool:

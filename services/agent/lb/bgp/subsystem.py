@@ -9,6 +9,8 @@ import math
 from collections.abc import Iterable, Sequence
 from typing import Final
 
+from msgspec.structs import replace
+
 from cilia.bird.config import Session
 from cilia.bird.control import CommandRefused
 from cilia.concurrency.notify import Broadcast, Signal, Wakeup, finishes_within
@@ -26,7 +28,7 @@ from services.agent.lb.announced_addresses import AddressReport, AnnouncementsSu
 from services.agent.lb.balancer.change_check import ChangeCheck
 from services.agent.lb.balancer.directory import ServiceView
 from services.agent.lb.balancer.subsystem import BalancerSubsystem
-from services.agent.lb.bgp.desired import DrainState, EgressRoute, egress_adverts, network_adverts
+from services.agent.lb.bgp.desired import DrainState, EgressRoute, egress_adverts, network_adverts, without_cluster_ips
 from services.agent.lb.bgp.handover import can_hand_over
 from services.agent.lb.bgp.host import Host, read_host
 from services.agent.lb.bgp.monitor import UNKNOWN, Monitor
@@ -49,6 +51,10 @@ CHECK_SECONDS: Final = 1.5
 ANY_ROUTES: Final = "routes by BGP"
 DRAIN_SECONDS: Final = 10.0
 """Time between the community GRACEFUL_SHUTDOWN and the withdrawal."""
+CLUSTER_IPS_WITHHELD: Final = (
+    "a CiliumBGPAdvertisement lists ClusterIP, but the node advertises no ClusterIP, because it does not serve them "
+    "to outside clients; turn on the agent's setting balancer.external_cluster_ips"
+)
 
 
 class BgpSubsystem(Subsystem):
@@ -78,6 +84,7 @@ class BgpSubsystem(Subsystem):
         self._can_hand_over: bool | None = None
         """None until a leaving node has asked its substitutes."""
         self._error = ""
+        self._withholds_cluster_ips = False
         self._egress: Sequence[EgressRoute] | None = ()
         self._is_used, self._may_lack_routes = asyncio.Event(), False
         balancer.directory.service_changed.subscribe(self._on_service_change)
@@ -89,6 +96,8 @@ class BgpSubsystem(Subsystem):
 
     def _follow_row(self, row: Announcements) -> None:
         """Apply the node's new row of the announcements table."""
+        exports = row.exports if self._config.balancer.external_cluster_ips else without_cluster_ips(row.exports)
+        row, self._withholds_cluster_ips = replace(row, exports=exports), exports != row.exports
         if row.peerings or self._speaker.was_used or self._row:
             self._row, self._poll_at = row, -math.inf
             is_leaving = row.draining or row.is_leaving
@@ -129,6 +138,8 @@ class BgpSubsystem(Subsystem):
         node.
         """
         yield from (self._error, *self._monitor.warnings())
+        if self._withholds_cluster_ips:
+            yield CLUSTER_IPS_WITHHELD
         if self._can_hand_over is False:
             state = "drained" if self._row and self._row.draining else "cordoned"
             yield f"the node is {state}, but keeps its BGP routes to Services: no un{state} node can take them over"
@@ -184,9 +195,8 @@ class BgpSubsystem(Subsystem):
             check.announcements[ANY_ROUTES] = "" if is_up else next(self._monitor.warnings())
 
     def _on_service_change(self, name: str, before: ServiceView | None, after: ServiceView | None) -> None:
-        if self._row and any(
-            each.service.balancer_ips or each.service.external_ips for each in (before, after) if each
-        ):
+        rows = (each.service for each in (before, after) if each)
+        if self._row and any(each.balancer_ips or each.external_ips or each.offers_cluster_ips for each in rows):
             self._routes.outdated[name] = after
             self._due.set()
 

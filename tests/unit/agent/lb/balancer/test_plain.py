@@ -35,6 +35,12 @@ def test_plain_service_gets_the_entries_of_the_general_computation() -> None:
         assert build_plain_entries(view) == build_any_entries(view, HERE), view
 
 
+def test_exposed_plain_service_gets_the_entries_of_the_general_computation() -> None:
+    exposing = HERE._replace(exposes_cluster_ips=True)
+    for view in map(plain_view, range(50)):
+        assert build_entries(view, exposing) == build_any_entries(view, exposing) != build_entries(view, HERE), view
+
+
 def test_plain_service_with_many_backends_gets_the_entries_of_the_general_computation() -> None:
     backends = {BackendKey("a/b", f"fd00::{each}", (1, 2, 3)): Backend(1) for each in range(300)}
     view = ServiceView(Service(1, 1, ServiceType.CLUSTER_IP, PORTS, CLUSTER_IPS), backends)
