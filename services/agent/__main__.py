@@ -239,7 +239,7 @@ def _open_hubble(config: Config, flows: FlowSubsystem, events: EventSubsystem) -
         from services.agent.monitoring.hubble.subsystem import HubbleSubsystem
 
         yield HubbleSubsystem(config, flows, events)
-    if config.hubble_export.file_path:
+    if config.hubble_export.file_path or config.hubble_export.dynamic_file:
         from services.agent.monitoring.hubble.export.subsystem import ExportSubsystem
 
         yield ExportSubsystem(config, flows)

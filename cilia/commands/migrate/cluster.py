@@ -10,6 +10,7 @@ from cilia.contracts.migration import MigrationFinding, Support
 from cilia.migration.fields import list_at, text_at, walk
 from cilia.migration.gateways import is_gateway_object
 from cilia.migration.report import Cluster
+from cilia.migration.values.dynamic_export import CONFIG_MAP_KEY
 from cilia.migration.values.rendered import read_rendered
 from cilia.policy.language.documents import Document, Field
 
@@ -59,5 +60,8 @@ def read_clusters(programs: Programs) -> list[Cluster]:
         workloads = list_objects(programs, "daemonsets,deployments", beside)
         masquerade = list_objects(programs, "configmaps", f"{beside},metadata.name=ip-masq-agent")
         found = read_rendered(f"{namespace}/cilium-config", at, objects + workloads)
-        clusters.append(Cluster(found, objects + masquerade, unread))
+        exports = []
+        if name := found.given.get(CONFIG_MAP_KEY):
+            exports = list_objects(programs, "configmaps", f"{beside},metadata.name={name.value}")
+        clusters.append(Cluster(found, objects + masquerade + exports, unread))
     return clusters or [Cluster(None, objects, unread)]

@@ -50,6 +50,7 @@ _SIMPLE: Final = frozenset({"kind", "resources", "components", "namespace", "con
 """Fields whose effect is computed here, so that plain repositories need no program."""
 _OF_CHART: Final = (
     ("ConfigMap", "cilium-config"),
+    ("ConfigMap", "cilium-flowlog-config"),
     ("ConfigMap", "ip-masq-agent"),
     ("DaemonSet", "cilium"),
     ("Deployment", "cilium-operator"),

@@ -2,6 +2,7 @@
 
 import re
 from collections.abc import Callable, Sequence
+from functools import partial
 from typing import Final
 
 from cilia.allocation.node_ipam import MAX_NODE_ADDRESSES
@@ -11,6 +12,7 @@ from cilia.migration.values.addresses import convert_addresses
 from cilia.migration.values.arguments import adopt_arguments
 from cilia.migration.values.conversion import Conversion
 from cilia.migration.values.dns import convert_dns
+from cilia.migration.values.dynamic_export import convert_dynamic_export
 from cilia.migration.values.encryption import ENABLED_KEY, convert_encryption
 from cilia.migration.values.explain import explain
 from cilia.migration.values.flow_export import convert_flow_export
@@ -98,7 +100,7 @@ def convert(installation: Installation, objects: Sequence[Field] = (), pod_netwo
         _convert_balancing,
         _convert_node_ipam,
         _convert_api_servers,
-        _convert_hubble,
+        partial(_convert_hubble, objects=objects),
         convert_dns,
         convert_gateways,
         convert_pods,
@@ -176,7 +178,7 @@ def _convert_api_servers(to: Conversion) -> None:
     to.accept("'cilia install' finds the API servers", *keys)
 
 
-def _convert_hubble(to: Conversion) -> None:
+def _convert_hubble(to: Conversion, objects: Sequence[Field]) -> None:
     is_on = to.read("hubble.enabled", boolean, True)
     for key, detail in (
         ("hubble.relay.enabled", "hubble-relay moves to Cilia's namespace, and its clients need a certificate"),
@@ -189,4 +191,5 @@ def _convert_hubble(to: Conversion) -> None:
     if is_on:
         convert_flow_metrics(to)
         convert_flow_export(to)
+        convert_dynamic_export(to, objects)
     to.accept("it is off", "hubble.metrics.enabled", "hubble.export.static.enabled")

@@ -12,7 +12,9 @@ from cilia.policy.language.documents import Value
 
 STATIC_KEY: Final = "hubble.export.static"
 DEFAULT_PATH: Final = "/var/run/cilium/hubble/events.log"
-_PATH: Final = matching(r"stdout|(/[\w@-][\w.@-]*){3,}", "stdout, or an absolute path below two or more directories")
+read_path: Final = matching(
+    r"stdout|(/[\w@-][\w.@-]*){3,}", "stdout, or an absolute path below two or more directories"
+)
 _CONFIG_MAP_PATH: Final = "hubble-export-file-path"
 """In ``cilium-config``, a path turns the exporter on."""
 
@@ -23,7 +25,7 @@ def convert_flow_export(to: Conversion) -> None:
     if not (to.read(switch, boolean, False) or to.read(_CONFIG_MAP_PATH, str, "")):
         return
     readers: dict[str, Callable[[Value], object]] = {
-        "filePath": _PATH,
+        "filePath": read_path,
         "fileMaxSizeMb": number(1, 1 << 20),
         "fileMaxBackups": number(0, 10_000),
         "fileCompress": boolean,

@@ -24,6 +24,8 @@ def read_rendered(source: str, config: Field, objects: Sequence[Field]) -> Insta
             for volume in list_at(pod, "volumes"):
                 if key := _VOLUMES.get(text_at(volume, "name")):
                     found.add(child(volume, "hostPath", "path"), key)
+                elif text_at(volume, "name") == "hubble-flowlog-config":
+                    found.add(child(volume, "configMap", "name"), "hubble.export.dynamic.config.configMapName")
             for word in (each for init in list_at(pod, "initContainers") for each in list_at(init, "command")):
                 if text_at(word).startswith("--source="):
                     found.add(word, "daemon.configSources")

@@ -352,6 +352,20 @@ hubbleExport:
   # Flow fields to write, such as `[time, verdict, source.pod_name]`. If empty, all fields are
   # written.
   fieldMask: []
+  # Further exports, which change without a restart (docs/reference/dynamic-exports.md). They do not
+  # depend on `hubbleExport.enabled`.
+  dynamic:
+    # Turn on the exports in the ConfigMap.
+    enabled: false
+    # ConfigMap in Cilia's namespace, with the key `flowlogs.yaml`.
+    configMapName: cilia-flowlog-config
+    # Create that ConfigMap from `content`. Turn this off to maintain it yourself.
+    createConfigMap: true
+    # The exports, as in Cilium's `hubble.export.dynamic.config.content`.
+    content: []
+    # Directories of the node that the agent mounts. Each `filePath` must be below one of them, and
+    # changing them restarts the agents.
+    directories: [/var/log/cilia]
 
 # Secrets that HTTP and TLS rules may refer to, each as `namespace/name` or `namespace/*`. The
 # authors of policies in those namespaces can then read these Secrets (docs/guides/secrets.md).

@@ -98,3 +98,23 @@ def test_hubble_flow_export_continues_after_restart_file_deletion_and_full_disk(
         assert 0 < lost == count("failed") == 601 - len(ports_in(path))
     finally:
         subprocess.run(["umount", "--lazy", path.parent], check=True)
+
+
+def test_dynamic_flow_export_starts_without_a_restart_and_outlives_a_bad_file(
+    cluster: LocalCluster, policies: Policies, cilia: Shell, web: Pod, db: Pod, tmp_path: Path
+) -> None:
+    file, path = tmp_path / "flowlogs.yaml", tmp_path / "drops.log"
+    file.write_text("flowLogs: []")
+    cluster.kill("agent/node1")
+    cluster.start("agent/node1", settings={"hubble-export-dynamic-file": str(file)})
+    policies.apply(isolate("web", egress=[{}]))
+    wanted = {"event_type": [{"type": 1}], "destination_port": ["7", "9"]}
+    file.write_text(json.dumps({"flowLogs": [{"name": "a", "filePath": str(path), "includeFilters": [wanted]}]}))
+    block_until(path.exists)
+    send(web, [db.ipv4], [7, 8])
+    file.write_text("flowLogs: [{name: a}]")
+    cilia.until("status", "filePath: is required")
+    send(web, [db.ipv4], [9])
+    block_until(lambda: ports_in(path) == [7, 9])
+    block_until(lambda: ports_in(cluster.layout.node_state("node1") / "flows/events.log")[-3:] == [7, 8, 9])
+    cluster.restart("agent/node1")

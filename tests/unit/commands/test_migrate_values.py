@@ -117,7 +117,7 @@ def test_helm_migration_report_covers_every_cilium_helm_key(value: str) -> None:
         ("encryption.enabeld", "true", "unknown", "did you mean encryption.enabled?"),
         ("extraArgs", "[enable-wireguard]", "unknown", "must be flags"),
         ("extraConfig.enable-wireguard", "'true'", "different", "cilium_wg0 holds UDP 51871"),
-        ("hubble.export.dynamic.enabled", "true", "unsupported", "one flow export"),
+        ("hubble.export.dynamic.enabled", "true", "unchanged", "hubbleExport.dynamic.enabled: true"),
         ("hubble.metrics.dynamic.enabled", "true", "unsupported", "no filters"),
         ("hubble.future", "1", "unknown", "does not know"),
         ("ipam.mode", "eni", "unsupported", "no mode eni"),

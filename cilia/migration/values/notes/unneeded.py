@@ -94,6 +94,8 @@ _OPTIONS: Final = (
     "operator.prometheus.serviceMonitor.* envoy.prometheus: enabled serviceMonitor.*",
     "hubble: annotations.* eventQueueSize hostUsers listenAddress lostEventSendInterval preferIpv6 socketPath",
     "hubble.skipUnknownCGroupIDs hubble.peerService: clusterDomain servicePort targetPort",
+    "hubble-flowlogs-config-path hubble.export.dynamic: enabled config.configMapName config.content",
+    "hubble.export.dynamic.config.createConfigMap",
     "hubble.export: fileCompress fileMaxBackups fileMaxSizeMb static.fileMaxBackups static.fileMaxSizeMb",
     "hubble.metrics: enableOpenMetrics serviceAnnotations.* serviceMonitor.*",
     "hubble.relay: dialTimeout gops.enabled gops.port listenHost listenPort logOptions.* retryTimeout servicePort",
@@ -116,7 +118,7 @@ _OF_MISSING_FEATURES: Final = (
     "alibabacloud.* azure.* datapathPlugins.* eni.* envoyConfig.* l2podAnnouncements.* nodeinit.*",
     "vtep.* authentication.mutual.spire.* encryption: ipsec.* ztunnel.*",
     "gatewayAPI.hostNetwork.* ingressController.hostNetwork.* clustermesh: apiserver.* config.* mcsapi.*",
-    "hubble: export.dynamic.* metrics.dynamic.*",
+    "hubble.metrics.dynamic.*",
 )
 UNNEEDED: Final = read_notes(
     Support.UNCHANGED,

@@ -112,10 +112,6 @@ _OPERATION: Final = (
         "kubeConfigPath k8sServiceHostRef: key name",
     ),
     (
-        "Cilia has one flow export for each node; move one entry to hubbleExport, see docs/guides/export.md",
-        "hubble.export.dynamic.enabled=false hubble-flowlogs-config-path",
-    ),
-    (
         "the flow export does not aggregate flows",
         "hubble.export: aggregationInterval=0s static.aggregationInterval=0s static.fieldAggregate",
     ),

@@ -46,7 +46,7 @@
   {{- $_ := set $own "proxy.envoy" "/envoy-is-disabled-in-the-chart" }}
 {{- end }}
 {{- if (.Values.hubbleExport).enabled }}
-  {{- range $name, $value := omit .Values.hubbleExport "enabled" }}
+  {{- range $name, $value := omit .Values.hubbleExport "enabled" "dynamic" }}
     {{- if kindIs "slice" $value }}
       {{- $_ := set $own (printf "hubble_export.%s" (lower $name)) $value }}
     {{- else }}
@@ -54,6 +54,10 @@
     {{- end }}
   {{- end }}
   {{- $_ := set $own "hubble_export.file_path" (include "cilia.exportPath" .) }}
+{{- end }}
+{{- with include "cilia.dynamicExport" . | fromJson }}
+  {{- $_ := set $own "hubble_export.dynamic_file" "/flowlog-config/flowlogs.yaml" }}
+  {{- $_ := set $own "hubble_export.dynamic_directories" .directories }}
 {{- end }}
 {{- include "cilia.environment" (list (include "cilia.busSettings" . | fromJson) (include "cilia.metricsSettings" . | fromJson) $own .Values.settings .Values.agent.settings) }}
 {{- end }}
@@ -69,6 +73,29 @@
 {{- if and (.Values.hubbleExport).enabled (not (regexMatch "^(stdout$|/(run|var/run|var/lib)/cilia/)" $path)) }}
 {{- dir $path }}
 {{- end }}
+{{- end }}
+
+{{/* The values hubbleExport.dynamic as JSON, with defaults for an upgrade with --reuse-values; empty if they are off. */}}
+{{- define "cilia.dynamicExport" -}}
+{{- $given := (.Values.hubbleExport).dynamic | default dict }}
+{{- $all := dict }}
+{{- if $given.enabled }}
+  {{- $all = dict "content" ($given.content | default list) "createConfigMap" (dig "createConfigMap" true $given) }}
+  {{- $_ := set $all "configMapName" ($given.configMapName | default "cilia-flowlog-config") }}
+  {{- $_ := set $all "directories" ($given.directories | default (list "/var/log/cilia") | uniq) }}
+{{- end }}
+{{- toJson $all }}
+{{- end }}
+
+{{/* Further directories of the node that the dynamic exports need, as a JSON list. */}}
+{{- define "cilia.dynamicExportDirectories" -}}
+{{- $needed := list }}
+{{- range (include "cilia.dynamicExport" . | fromJson).directories }}
+  {{- if not (or (eq . (include "cilia.exportDirectory" $)) (regexMatch "^/(run|var/run|var/lib)/cilia(/|$)" .)) }}
+    {{- $needed = append $needed . }}
+  {{- end }}
+{{- end }}
+{{- toJson $needed }}
 {{- end }}
 
 {{/* Spec fields shared by the pods that run on every node. The cleanup also covers nodes with etcd but no agent. */}}

@@ -86,6 +86,12 @@ spec:
             {{- with include "cilia.exportDirectory" . }}
             - {name: export, mountPath: {{ quote . }}}
             {{- end }}
+            {{- range $number, $path := include "cilia.dynamicExportDirectories" . | fromJsonArray }}
+            - {name: export-{{ $number }}, mountPath: {{ quote $path }}}
+            {{- end }}
+            {{- if include "cilia.dynamicExport" . | fromJson }}
+            - {name: flowlog-config, mountPath: /flowlog-config, readOnly: true}
+            {{- end }}
             {{- if not .Values.controlPlane }}
             - {name: enrolment, mountPath: /enrolment, readOnly: true}
             {{- end }}
@@ -113,6 +119,12 @@ spec:
         - {name: namespaces, hostPath: {path: {{ .Values.agent.paths.namespaces | quote }}, type: DirectoryOrCreate}}
         {{- with include "cilia.exportDirectory" . }}
         - {name: export, hostPath: {path: {{ quote . }}, type: DirectoryOrCreate}}
+        {{- end }}
+        {{- range $number, $path := include "cilia.dynamicExportDirectories" . | fromJsonArray }}
+        - {name: export-{{ $number }}, hostPath: {path: {{ quote $path }}, type: DirectoryOrCreate}}
+        {{- end }}
+        {{- with include "cilia.dynamicExport" . | fromJson }}
+        - {name: flowlog-config, configMap: {name: {{ quote .configMapName }}, optional: true}}
         {{- end }}
         - name: enrolment
           projected:

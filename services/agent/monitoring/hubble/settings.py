@@ -28,12 +28,21 @@ class HubbleExportConfig(Struct, frozen=True, kw_only=True):
     """Filters for events that are not exported, in the form of ``hubble_export.allowlist``."""
     fieldmask: tuple[str, ...] = ()
     """Fields of Hubble's flows to write, such as ``source.pod_name``. If empty, all are written."""
+    dynamic_file: str = ""
+    """YAML file with further exports, in the format of Cilium's ``flowlogs.yaml``. The agent
+    rereads it every 5 seconds.
+    """
+    dynamic_directories: tuple[str, ...] = ()
+    """Directories below which those exports may write. If empty, they may write anywhere."""
 
     def __post_init__(self) -> None:
         if self.file_path and (os.path.basename(self.file_path) in ("", ".", "..") or not self.file_path.isprintable()):
             refuse("hubble_export.file_path", self.file_path, "must be the path of a file, or stdout")
         check_range("hubble_export.file_max_size_mb", self.file_max_size_mb, 1, 1 << 20)
         check_range("hubble_export.file_max_backups", self.file_max_backups, 0, 10_000)
+        for directory in self.dynamic_directories:
+            if not os.path.isabs(directory):
+                refuse("hubble_export.dynamic_directories", directory, "must be an absolute path")
         for name in ("allowlist", "denylist", "fieldmask"):
             if getattr(self, name) and not self.file_path:
                 refuse(f"hubble_export.{name}", getattr(self, name), "needs hubble_export.file_path")

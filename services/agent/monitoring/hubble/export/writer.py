@@ -41,6 +41,20 @@ class ExportCounters:
     dropped: int = counter("flows lost before the export's filters because its queue was full")
 
 
+class CpuBudget:
+    """A fraction of the event loop's time, which all exports share."""
+
+    def __init__(self, share: float) -> None:
+        self._share = share
+        self._paid_until = 0.0
+
+    def spend(self, seconds: float) -> float:
+        """Record work that has just ended, and return how long its export must pause."""
+        now = time.monotonic()
+        self._paid_until = max(self._paid_until, now - seconds) + seconds / self._share
+        return max(0.0, self._paid_until - now)
+
+
 class ExportWriter:
     """Queue and loop of the export. ``add`` is the sink, and the supervisor runs ``run``.
 
@@ -48,7 +62,8 @@ class ExportWriter:
         append: Writes and removes lines, or raises OSError. It may block.
         encode_loss: Returns the line that reports a number of lost events.
         unshown: Returns how many events were lost, and how many rate-limited, before the export.
-        share: Fraction of the event loop's time for encoding.
+        budget: Limits the time for encoding.
+        totals: Counters of all exports, which rise together with its own.
     """
 
     def __init__(
@@ -59,7 +74,8 @@ class ExportWriter:
         encode: Callable[[Flow], list[bytes]],
         encode_loss: Callable[[LossCause, int], bytes],
         unshown: Callable[[], tuple[int, int]],
-        share: float,
+        budget: CpuBudget,
+        totals: ExportCounters | None = None,
         clock: Callable[[], float] = time.monotonic,
     ) -> None:
         self._name = name
@@ -67,7 +83,7 @@ class ExportWriter:
         self._encode = encode
         self._encode_loss = encode_loss
         self._unshown = unshown
-        self._share = share
+        self._budget = budget
         self._clock = clock
         self._queue = deque[Flow]()
         self._has_flows = asyncio.Event()
@@ -76,6 +92,7 @@ class ExportWriter:
         self._warn_until = 0.0
         self._error = ""
         self.counters = ExportCounters()
+        self._totals = totals or ExportCounters()
         self._reported = self._count_lost_events()
 
     def add(self, _events: object, flows: Sequence[Flow]) -> None:
@@ -84,7 +101,8 @@ class ExportWriter:
         self._queue.extend(flows[:space])
         self._has_flows.set()
         if len(flows) > space:
-            self.counters.dropped += len(flows) - space
+            for each in (self.counters, self._totals):
+                each.dropped += len(flows) - space
             self._warn_until = self._clock() + RECENT_SECONDS
 
     def warning(self) -> str:
@@ -111,9 +129,10 @@ class ExportWriter:
                         async with asyncio.timeout(RETRY_SECONDS if self._error else None):
                             await self._has_flows.wait()
                 lines, seconds = self._encode_batch()
+                pause_seconds = self._budget.spend(seconds)
                 if lines or self._error or self._count_lost_events() != self._reported:
                     await self._write(lines)
-                await asyncio.sleep(seconds * (1 / self._share - 1))
+                await asyncio.sleep(pause_seconds)
         except asyncio.CancelledError:
             await self._flush()
             raise
@@ -126,6 +145,7 @@ class ExportWriter:
                 while self._queue:
                     await self._write(self._encode_batch()[0])
         except TimeoutError:
+            self._totals.dropped += len(self._queue)
             log.warning("failed to export the last %d flows to %s before stopping", len(self._queue), self._name)
 
     def _encode_batch(self) -> tuple[list[bytes], float]:
@@ -147,8 +167,9 @@ class ExportWriter:
         def account(write: asyncio.Future[None]) -> None:
             failed = min(len(lines), len(events))
             self._reported.update(losses[: len(losses) + len(events) - len(lines)])
-            self.counters.written += len(events) - failed
-            self.counters.failed += failed
+            for each in (self.counters, self._totals):
+                each.written += len(events) - failed
+                each.failed += failed
             if failed:
                 self._warn_until = self._clock() + RECENT_SECONDS
             self._record_result(write.exception())

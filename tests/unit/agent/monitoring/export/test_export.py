@@ -23,7 +23,7 @@ from laboratory.wait import wait_until
 from services.agent.config import Config
 from services.agent.monitoring.flows.reader import FlowSignal
 from services.agent.monitoring.hubble.export.subsystem import ExportSubsystem
-from services.agent.monitoring.hubble.export.writer import QUEUE_FLOWS, ExportWriter
+from services.agent.monitoring.hubble.export.writer import QUEUE_FLOWS, CpuBudget, ExportWriter
 from tests.fakes.clock import end
 from tests.unit.hubble.api.samples import ALLOWED, DENIED, FLOWS, TRACED
 
@@ -112,7 +112,7 @@ async def test_flow_export_on_hung_disk_loses_only_flows_that_overflow_its_queue
         encode=lambda _: [b"flow"],
         encode_loss=lambda _, count: b"%d" % count,
         unshown=lambda: (0, 0),
-        share=1,
+        budget=CpuBudget(1),
         clock=lambda: now,
     )
     running = asyncio.create_task(writer.run())
