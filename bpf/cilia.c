@@ -159,6 +159,18 @@ int from_wireguard(struct __sk_buff *ctx)
 	return TC_ACT_UNSPEC; /* TC_ACT_OK would reset tc_index */
 }
 
+/* Return the first stage of a packet from a node that runs Cilium. Cilium relays an external client
+ * from an address of its node, and its pods reply to this node's relayed flows at the gateway. */
+__noinline enum stage begin_from_cilium(struct packet *packet)
+{
+	if (!packet)
+		return STAGE_DONE;
+	packet->is_forwarded = packet->identity == IDENTITY_WORLD;
+	if (packet->is_forwarded)
+		packet->identity = IDENTITY_REMOTE_NODE;
+	return is_gateway(&packet->destination) ? STAGE_NODEPORT_TUNNEL : STAGE_CONNTRACK;
+}
+
 /* Parse a packet from the tunnel, and return its first stage. */
 static __always_inline enum stage begin_overlay(struct __sk_buff *ctx, struct pipeline *state,
 						bool is_refused)
@@ -179,6 +191,8 @@ static __always_inline enum stage begin_overlay(struct __sk_buff *ctx, struct pi
 		return done(state, drop(ctx, packet, NULL, state->parse_verdict));
 	detect_forwarded(ctx, packet);
 	detect_direct(ctx, packet);
+	if (has_cilium_nodes && runs_cilium(packet->tunnel))
+		return begin_from_cilium(packet);
 	return packet->identity == IDENTITY_WORLD ? STAGE_NODEPORT_TUNNEL : STAGE_CONNTRACK;
 }
 

@@ -30,6 +30,7 @@ VARIABLES: Final = {
     "masquerades": 1,
     "has_host_firewall": 1,
     "has_egress_gateway": 1,
+    "has_cilium_nodes": 1,
     "filters_frontends": 1,
     "deny_response_rate": 100,
     "marks_direct_flows": 1,

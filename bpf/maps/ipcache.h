@@ -23,6 +23,7 @@ enum ipcache_flag {
 	/* A policy names this blocked address. The host firewall needs that prefix identity, whose
 	 * 24 bits are in the high byte of `flags` and in `owner`. `identity` must stay 0. */
 	IPCACHE_HIDES_PREFIX = 16,
+	IPCACHE_CILIUM = 32, /* address, block or pod of a node that runs Cilium */
 };
 
 struct ipcache_entry {

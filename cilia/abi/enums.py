@@ -437,6 +437,7 @@ class IpcacheFlag(IntEnum):
     FOREIGN = 4
     UNPLACED = 8
     HIDES_PREFIX = 16
+    CILIUM = 32
 
 
 class L3Kind(IntEnum):

@@ -19,7 +19,7 @@ from cilia.contracts.mesh import cluster_of, endpoint_name
 from cilia.contracts.messages import Message
 from cilia.contracts.names import is_label
 from cilia.contracts.principals import ANONYMOUS
-from cilia.contracts.tables import ENDPOINTS, NODES, STALE_NODES, Endpoint, Node, Staleness, Table
+from cilia.contracts.tables import ENDPOINTS, NODES, STALE_NODES, Endpoint, Node, Staleness, Table, with_agents
 from cilia.errors import BadInput, Failure, NoResponders, Refused, Unavailable, Unknown
 from cilia.relay.live import in_background, observe
 from cilia.rpc.fanout import Fanout
@@ -275,6 +275,10 @@ class Session:
     async def nodes(self) -> list[Node]:
         """Return all nodes, sorted by name."""
         return sorted((await self.read(NODES)).values(), key=lambda node: node.name)
+
+    async def agents(self, timeout: float = READ_SECONDS) -> dict[NodeName, Node]:
+        """Return the nodes that have an agent, in the order of their names."""
+        return with_agents(await self.read(NODES, timeout))
 
     async def stale_nodes(self) -> dict[NodeName, Staleness]:
         """Return the nodes whose agents have stopped sending heartbeats."""

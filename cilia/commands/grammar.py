@@ -69,7 +69,7 @@ COMMANDS: Final = {
     "cluster": Command("manage local clusters in network namespaces", ("clusters",)),
     "docker": Command("run the Docker network driver, and list its ports"),
     "mesh": Command("manage connections to other clusters"),
-    "migrate": Command("check and clean up a Cilium installation, to replace it"),
+    "migrate": Command("check a Cilium installation, and replace it node by node"),
     "install": Command("install Cilia in a Kubernetes cluster"),
     "upgrade": Command("upgrade Cilia in Kubernetes, or change its Helm values"),
     "uninstall": Command("remove Cilia from a Kubernetes cluster"),
@@ -124,6 +124,8 @@ def reorder_arguments(argv: Sequence[str]) -> CommandLine:
     head[:1] = [SYNONYMS.get(word, word) for word in head[:1]]  # the command may follow --cluster
     if head and (line := _object_command(*head[:2])):
         return CommandLine([*line.words, *options, *rest], line.kind)
+    if head == ["migrate"] and not rest:
+        head.append("status")
     if head and head[0] in KUBECTL_VERBS:
         head = _put_command_first(*head)
     if not head or head[0] not in ALIASES:

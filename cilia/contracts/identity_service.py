@@ -5,7 +5,7 @@ Identities are allocated for label sets and for CIDR prefixes.
 
 from typing import Final
 
-from cilia.contracts.calls import AGENTS, COMPONENTS, OBSERVERS, Call
+from cilia.contracts.calls import AGENTS, COMPONENTS, KUBERNETES, OBSERVERS, Call
 from cilia.contracts.ids import EndpointId, Identity, Incarnation, NodeName, Revision
 from cilia.contracts.messages import Message, NodeMessage, Revised
 from cilia.contracts.node_addresses import CriterionKind
@@ -189,8 +189,8 @@ class WithdrawEndpoint(NodeMessage, frozen=True):
 IDENTITY_ALLOCATE = Call("identity", "allocate", AllocateIdentity, Allocated)
 IDENTITY_RELEASE = Call("identity", "release", ReleaseIdentity, Revised)
 IDENTITY_PREFIXES = Call("identity", "prefixes", AllocatePrefixes, Revised, COMPONENTS)
-IDENTITY_PUBLISH = Call("identity", "publish", PublishEndpoint, Published)
+IDENTITY_PUBLISH = Call("identity", "publish", PublishEndpoint, Published, KUBERNETES)
 IDENTITY_REPUBLISH = Call("identity", "republish", RepublishEndpoints, Republished)
-IDENTITY_WITHDRAW = Call("identity", "withdraw", WithdrawEndpoint, Revised)
+IDENTITY_WITHDRAW = Call("identity", "withdraw", WithdrawEndpoint, Revised, KUBERNETES)
 IDENTITY_LOCATE = Call("identity", "locate", LocatePods, PodsLocated, AGENTS | OBSERVERS)
 IDENTITY_OWNERS = Call("identity", "owners", CheckOwners, OwnersChanged, AGENTS)

@@ -56,6 +56,9 @@ class RegisterNode(NodeMessage, frozen=True):
     """
     has_host_firewall: bool = False
     has_egress_gateway: bool = False
+    runs_cilium: bool = False
+    """The kubernetes component registers a node that has not moved from Cilium yet."""
+    cilium_routers: tuple[str, ...] = ()
 
     @property
     def signer(self) -> NodeName:
@@ -208,7 +211,7 @@ class PoolUsages(Message, frozen=True):
     pools: tuple[PoolUsage, ...]
 
 
-IPAM_REGISTER = Call("ipam", "register", RegisterNode, Registered)
+IPAM_REGISTER = Call("ipam", "register", RegisterNode, Registered, KUBERNETES)
 IPAM_HEARTBEAT = Call("ipam", "heartbeat", Heartbeat, Empty)
 IPAM_GROW = Call("ipam", "grow", GrowBlocks, Granted)
 IPAM_SUBNET = Call("ipam", "subnet", ClaimSubnet, Granted)

@@ -160,6 +160,20 @@ def workload(namespace: str, labels: Mapping[str, str], namespace_labels: Mappin
     )
 
 
+def security_labels(
+    namespace: str, labels: Mapping[str, str], namespace_labels: Mapping[str, str], service_account: str = ""
+) -> tuple[str, ...]:
+    """Return the security labels of a pod, sorted.
+
+    Raises:
+        BadLabel: A label is invalid.
+    """
+    account = {Label(DEFAULT_SOURCE, SERVICE_ACCOUNT, service_account)} if service_account else set()
+    found = tuple(sorted(map(str, workload(namespace, labels, namespace_labels) | account)))
+    parse_labels(found)
+    return found
+
+
 def split_workload(labels: Iterable[str]) -> tuple[dict[str, str], dict[str, str]]:
     """Return a workload's own labels and its namespace's labels; reverses :func:`workload`."""
     own, of_namespace = {}, {}

@@ -1,9 +1,11 @@
-"""The results of ``cilia migrate``, and the ``cilium.io`` kinds that need no migration."""
+"""The results of ``cilia migrate``, and what Cilia's parts share while Cilium runs beside them."""
 
 from enum import StrEnum
 from typing import Any, Final
 
-from cilia.contracts.messages import Message
+from cilia.contracts.calls import AGENTS, Call
+from cilia.contracts.ids import NodeName
+from cilia.contracts.messages import Empty, Message, NodeMessage
 
 CILIUM_STATE_KINDS: Final = frozenset(
     {"CiliumBGPNodeConfig", "CiliumEndpoint", "CiliumEndpointSlice", "CiliumIdentity", "CiliumNode"}
@@ -11,6 +13,20 @@ CILIUM_STATE_KINDS: Final = frozenset(
 """Kinds in which Cilium keeps its own state. They configure nothing, so Cilia loses nothing."""
 TETRAGON_KINDS: Final = frozenset({"PodInfo", "TracingPolicy", "TracingPolicyNamespaced"})
 """Kinds of Tetragon, which shares the API group and runs with any CNI plugin."""
+NETWORK_LABEL: Final = "cilia.io/network"
+"""The Node label that selects Cilium's or Cilia's DaemonSets. A Node without it runs Cilium."""
+CILIUM_ENDPOINT_SECONDS: Final = 4.0
+"""Time for which a new pod waits for its CiliumEndpoint."""
+
+
+class NodeNetwork(StrEnum):
+    """The values of :data:`NETWORK_LABEL`."""
+
+    NONE = "none"
+    """Neither agent may run, because the node is being cleaned."""
+    CILIA = "cilia"
+    CILIUM = "cilium"
+    """The node is going back, and Cilium's agent is not ready yet."""
 
 
 class Support(StrEnum):
@@ -76,3 +92,35 @@ class CleanupRequest(Message, frozen=True, kw_only=True):
     pod_networks: tuple[str, ...]
     """Networks within which Cilium's direct routes to other nodes are removed."""
     is_dry_run: bool
+
+
+class NodeProgress(Message, frozen=True):
+    """One node in the result of ``cilia migrate status``."""
+
+    name: str
+    network: NodeNetwork
+    is_ready: bool
+    """The agent of that network is ready."""
+    pods: int
+    """Number of pods that need a pod network, without those of DaemonSets."""
+
+
+class MigrationProgress(Message, frozen=True):
+    """The result of ``cilia migrate status``."""
+
+    nodes: tuple[NodeProgress, ...]
+    obstacles: tuple[str, ...]
+    """Why no node can move while the others keep running."""
+    next_step: str
+
+
+class AwaitCiliumEndpoint(NodeMessage, frozen=True):
+    """``kubernetes.cilium-endpoint``: wait until Cilium's agents can learn a new pod's address."""
+
+    node: NodeName
+    namespace: str
+    name: str
+    address: str
+
+
+KUBERNETES_CILIUM_ENDPOINT = Call("kubernetes", "cilium-endpoint", AwaitCiliumEndpoint, Empty, AGENTS)

@@ -9,7 +9,7 @@ field must therefore come last and have a default.
 """
 
 import zlib
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from dataclasses import dataclass
 from enum import Enum
 from ipaddress import ip_network
@@ -74,14 +74,25 @@ class Node(Row, frozen=True):
     """The agent has the setting ``host_firewall``."""
     has_egress_gateway: bool = False
     """The agent has the setting ``egress_gateway``."""
+    runs_cilium: bool = False
+    """The node has not moved from Cilium yet. It has no agent, so nothing may wait for it."""
+    cilium_routers: tuple[str, ...] = ()
+    """Addresses of the device ``cilium_host``, which may be anywhere in the node's blocks."""
 
     @property
     def gateways(self) -> tuple[str, ...]:
         """The pods' gateway for each IP family: the first usable address of the first block."""
+        if self.runs_cilium:
+            return self.cilium_routers
         first: dict[int, str] = {}
         for block in map(ip_network, self.pod_cidrs):
             first.setdefault(block.version, str(block[1]))
         return tuple(first.values())
+
+
+def with_agents(nodes: Mapping[NodeName, Node]) -> dict[NodeName, Node]:
+    """Return the nodes that do not run Cilium, in the order of their names."""
+    return {name: nodes[name] for name in sorted(nodes) if not nodes[name].runs_cilium}
 
 
 class Staleness(Row, frozen=True):
@@ -143,6 +154,8 @@ class Endpoint(Row, frozen=True):
     """A container's Docker networks; None unless the node has ``names.enabled``."""
     is_unready: bool = False
     """Services that select the pod send it no new flows. Only a gateway's replica reports this."""
+    is_on_cilium: bool = False
+    """The pod's node runs Cilium, which enforces the pod's own policy."""
 
     @property
     def generation(self) -> tuple[str, int, str]:

@@ -54,6 +54,8 @@ class Machine(Row, frozen=True):
     """The Node's ``spec.podCIDRs``; empty if Kubernetes assigns no pod CIDRs."""
     name: str = ""
     """The Node's name in Kubernetes."""
+    cilium_cidrs: tuple[str, ...] = ()
+    """The blocks of the node's CiliumNode, while the cluster moves from Cilium."""
 
 
 WORKLOADS: Final = Table("workloads", "kubernetes", WorkloadKey, Workload, lambda key: key.node, Readers.OWN_NODE)

@@ -24,8 +24,10 @@ mount -t tmpfs tmpfs /run
 mkdir -p /opt/cni/bin
 cp /usr/lib/cni/loopback /opt/cni/bin
 
-# kubelet would set these for the whole machine.
-for setting in vm/overcommit_memory vm/panic_on_oom kernel/panic kernel/panic_on_oops kernel/keys/root_max{keys,bytes}; do
+# kubelet or Cilium would set these for the whole machine.
+for setting in vm/{overcommit_memory,panic_on_oom} kernel/{panic,panic_on_oops,keys/root_max{keys,bytes}} \
+	kernel/{unprivileged_bpf_disabled,timer_migration}; do
+	[ -e "/proc/sys/$setting" ] || continue
 	cat "/proc/sys/$setting" >"/run/${setting##*/}"
 	mount --bind "/run/${setting##*/}" "/proc/sys/$setting"
 done

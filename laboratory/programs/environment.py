@@ -46,4 +46,6 @@ class Environment:
 
     def install_nats(self) -> None:
         """Add nats-server as docs/getting-started/packages.md describes."""
-        subprocess.run((self.prefix / "bin/cilia-fetch-nats", self.prefix / "bin"), check=True, stdout=subprocess.DEVNULL)
+        subprocess.run(
+            (self.prefix / "bin/cilia-fetch-nats", self.prefix / "bin"), check=True, stdout=subprocess.DEVNULL
+        )

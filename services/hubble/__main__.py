@@ -5,13 +5,14 @@ records its own history of flows, and a query merges the histories of all replic
 """
 
 from collections.abc import Callable
+from functools import lru_cache
 from typing import NoReturn
 
 from cilia.bus import connect_bus
 from cilia.client.session import Session
 from cilia.contracts.messages import Empty, OwnCertificate
 from cilia.contracts.replicas import PROCESS_CERTIFICATE, REPLICA_STATUS, ReplicaStatus
-from cilia.contracts.tables import NODES, ONE_SHARD, STALE_NODES
+from cilia.contracts.tables import NODES, ONE_SHARD, STALE_NODES, with_agents
 from cilia.diagnostics.health import serve_health
 from cilia.diagnostics.metrics import Metrics, add_process_metrics
 from cilia.diagnostics.telemetry import open_telemetry
@@ -45,7 +46,14 @@ async def run(config: Config) -> None:
         add_process_metrics(metrics)
         otlp = FlowExport(config.otlp, config.cluster, metrics)
         nodes, stale = TableSubscriber(bus, NODES, [ONE_SHARD]), TableSubscriber(bus, STALE_NODES, [ONE_SHARD])
-        relay = Relay(ClusterAgents(bus, lambda: nodes.rows(ONE_SHARD), lambda: stale.rows(ONE_SHARD)))
+        agents = lru_cache(maxsize=1)(lambda _sequence: with_agents(nodes.rows(ONE_SHARD)))
+        relay = Relay(
+            ClusterAgents(
+                bus,
+                lambda: agents((nodes.sequence(ONE_SHARD), len(nodes.rows(ONE_SHARD)))),
+                lambda: stale.rows(ONE_SHARD),
+            )
+        )
         relay.register_metrics(metrics)
 
         def ailment() -> str:

@@ -42,3 +42,15 @@ async def delay_during_recovery(barrier: Barrier, is_absent: Callable[[], bool])
         await finishes_within(NEW_POD_SECONDS, barrier.wait_for())
     if barrier.is_recovering or is_absent():
         raise Refused(Problem(ProblemCode.BUSY, str(Recovering())))
+
+
+async def delay_until_registered(barrier: Barrier) -> None:
+    """Delay a new identity until the agents have claimed the numbers that their pods have.
+
+    Raises:
+        Refused: The recovery still waits for agents.
+    """
+    if barrier.is_before(Step.REGISTERED) and not await finishes_within(
+        NEW_POD_SECONDS, barrier.wait_for(Step.REGISTERED)
+    ):
+        raise Refused(Problem(ProblemCode.BUSY, str(Recovering())))

@@ -69,7 +69,7 @@ from services.identity.cache import IdentityCache
 from services.identity.errors import BadField
 from services.identity.member import Blocks, Member
 from services.identity.numbers import reserved_identity
-from services.identity.recovery import delay_during_recovery
+from services.identity.recovery import delay_during_recovery, delay_until_registered
 from services.identity.search import search_endpoints
 
 WORKLOAD_SOURCES: Final = frozenset({DEFAULT_SOURCE, "container"})
@@ -132,7 +132,9 @@ class Requests:
         row, labels = request.endpoint, identity_relevant_labels(self.label_filter, request.labels)
         check_endpoint(row)
         reject_spoofed_labels(labels, row)
-        if self.barrier and not row.identity:
+        if self.barrier and row.is_on_cilium:  # the recovery waits for these rows
+            await delay_until_registered(self.barrier)
+        elif self.barrier and not row.identity:
             await delay_during_recovery(self.barrier, lambda: row.node in self.cache.absent)
         addresses = [address for address in (row.ipv4, row.ipv6) if address]
         blocks = self.allocator.cache.blocks.get(row.node, Blocks())

@@ -95,6 +95,8 @@ class IpamCache:
         self.encryption.clear()
         self.nodes: dict[NodeName, Node] = {}
         """The registered nodes."""
+        self.agents: set[NodeName] = set()
+        """The registered nodes that do not run Cilium."""
         self.absent: set[NodeName] = set()
         """The nodes whose pods a rebuilt etcd lacks."""
         self.pools: dict[str, AddressPool] = {}
@@ -250,6 +252,7 @@ class IpamCache:
     def _put_node(self, node: Node) -> Change:
         self.encryption.replace_node(self.nodes.get(node.name), node)
         self.nodes[node.name] = node
+        (self.agents.discard if node.runs_cilium else self.agents.add)(node.name)
         self.absent.discard(node.name)
         if node.is_absent:
             self.absent.add(node.name)
@@ -262,6 +265,7 @@ class IpamCache:
         if key.startswith(keys.nodes):
             name = NodeName(key.removeprefix(keys.nodes))
             self.encryption.replace_node(self.nodes.pop(name, None), None)
+            self.agents.discard(name)
             self.absent.discard(name)
             return (RowChange(NODES, name, None),)
         if key.startswith(keys.pools):

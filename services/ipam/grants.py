@@ -95,7 +95,11 @@ class BlockAllocator:
         async def attempt(found: Registration | None) -> Registration | None:
             if found is None:
                 return await self._register_new(request, lost)
-            if found.row.ipv4 != request.ipv4 and found.incarnation != request.incarnation:
+            if (
+                found.row.ipv4 != request.ipv4
+                and found.incarnation != request.incarnation
+                and not found.row.runs_cilium
+            ):
                 raise NodeConflict(request.name, held_by=found.row.ipv4, claimed_by=request.ipv4)
             return await self._register_again(found, request, lost)
 
@@ -251,6 +255,8 @@ class BlockAllocator:
             is_absent=is_absent,
             has_host_firewall=request.has_host_firewall,
             has_egress_gateway=request.has_egress_gateway,
+            runs_cilium=request.runs_cilium,
+            cilium_routers=request.cilium_routers,
         )
         revision = await self._write(row, modified=None, granted=cidrs, lost=lost)
         return None if revision is None else Registration(row, Incarnation(revision), revision)
@@ -276,6 +282,9 @@ class BlockAllocator:
             has_envoy=request.has_envoy,
             has_host_firewall=request.has_host_firewall,
             has_egress_gateway=request.has_egress_gateway,
+            runs_cilium=request.runs_cilium,
+            cilium_routers=request.cilium_routers,
+            is_absent=found.row.is_absent and not request.runs_cilium,
             # Keys were accepted for one address. The new address may belong to another node.
             wireguard=found.row.wireguard if request.ipv4 == found.row.ipv4 else (),
         )
@@ -314,6 +323,7 @@ class BlockAllocator:
         ops = [
             put(node, msgspec.json.encode(row)),
             put(self.keys.former_grant(row.name), msgspec.json.encode(FormerGrant(row.pod_cidrs))),
+            *([delete(self.keys.stale_node(row.name))] if row.runs_cilium else ()),
             *(put(key, self._block_value(cidr, row.name)) for cidr, key in blocks.items()),
             *(delete(self.cache.block_key(cidr)) for cidr in returned),
             *(

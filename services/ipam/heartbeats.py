@@ -108,11 +108,11 @@ class Heartbeats:
         return Empty()
 
     async def _list_summaries(self, request: ListSummaries) -> SummaryPage:
-        return self._summaries.page(request, nodes=self.cache.nodes, stale=self.cache.stale, now=self.clock())
+        return self._summaries.page(request, nodes=self.cache.agents, stale=self.cache.stale, now=self.clock())
 
     def agent_builds(self) -> tuple[BuildGroup, ...]:
         """Group the registered nodes by the build in their latest heartbeat."""
-        return group_by_build({name: self._builds.get(name, Build()) for name in self.cache.nodes})
+        return group_by_build({name: self._builds.get(name, Build()) for name in sorted(self.cache.agents)})
 
     async def _read_members(self) -> dict[NodeName, Incarnation]:
         """Read all registrations at once. Thousands of reads would delay the lease's renewal."""
@@ -133,7 +133,7 @@ class Heartbeats:
             responses = await self._is_bus_reachable()
             now = self.clock()
             stale = self.cache.stale.keys()
-            steps = self._liveness.sweep(tuple(self.cache.nodes), stale, now - before, bus_answers=responses)
+            steps = self._liveness.sweep(sorted(self.cache.agents), stale, now - before, bus_answers=responses)
             before = now
             self._forget_removed()
             marks = [step for step in steps if not isinstance(step, RemoveDead)]

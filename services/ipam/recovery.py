@@ -112,7 +112,7 @@ class Coordinator:
                     fanout = Fanout(
                         self._bus, recovery.AGENT_RECOVERY_SOURCES, Sources(reported, barrier.start_before(sys.maxsize))
                     )
-                    await fanout.gather(tuple(self._cache.nodes), RESPONSE_SECONDS)
+                    await fanout.gather(sorted(self._cache.agents), RESPONSE_SECONDS)
                 else:
                     await barrier.changed.wait()
 
@@ -138,9 +138,9 @@ class Coordinator:
     async def _has_all_nodes(self, marks: Marks, roll_call: RecoveryPoller) -> bool:
         pending: dict[str, str] = {}
         if not _is_rewritten(marks):
-            known = {*self._cache.nodes, *self._callers}
+            known = {*self._cache.agents, *self._callers}
             pending = {NODE + node: reason for node, reason in (await roll_call.poll(known)).items()}
-            pending |= {} if known else {ANY_NODE: "no agent has registered"}
+            pending |= {} if known or self._cache.nodes else {ANY_NODE: "no agent has registered"}
         self._nodes = {name: reason for name, reason in pending.items() if not marks.has(Step.RETIRED, name)}
         await self._expect_sources(roll_call.sources)
         if any(each.in_kubernetes for each in self._cache.nodes.values()):  # an older importer leaves no mark
@@ -156,13 +156,13 @@ class Coordinator:
     async def _keep_absent(self, marks: Marks, roll_call: RecoveryPoller) -> None:
         """Record the nodes whose pods etcd lacks, so that the recovery can end without them."""
         if not _is_rewritten(marks):
-            await roll_call.rejoin_nodes(tuple(self._cache.nodes), ())
+            await roll_call.rejoin_nodes(sorted(self._cache.agents), ())
             await self._absent.store(marks.history, self._cache.absent & roll_call.published, is_absent=False)
-            await self._absent.store(marks.history, self._cache.nodes.keys() - roll_call.published, is_absent=True)
+            await self._absent.store(marks.history, self._cache.agents - roll_call.published, is_absent=True)
 
     async def _remove_absent(self, marks: Marks, roll_call: RecoveryPoller) -> None:
         """Remove the nodes that are gone, because the backup may lack pods that still run there."""
-        nodes = tuple(self._cache.nodes)
+        nodes = sorted(self._cache.agents)
         skipped = [each for each in nodes if marks.has(Step.RETIRED, NODE + each) or NODE + each in self._nodes]
         for node in await roll_call.rejoin_nodes(nodes, skipped):
             log.warning("removing node %s: it is in the restored etcd, but its agent does not respond", node)
@@ -197,7 +197,7 @@ class Coordinator:
         """Keep a node from losing a block, or taking that of a node that has yet to register."""
         if not self._barrier.is_before(Step.REGISTERED):
             return
-        if is_label(request.name):
+        if is_label(request.name) and not request.runs_cilium:
             self._callers.add(request.name)
         if not (request.blocks or request.assigned or request.name in self._cache.nodes):
             raise Recovering

@@ -73,6 +73,10 @@ class Requests:
             _check_block("blocks", cidr)
         for cidr in request.assigned:
             _check_block("assigned", cidr)
+        for router in request.cilium_routers:
+            _check_address("cilium_routers", router)
+            if not any(ip_address(router) in ip_network(cidr) for cidr in request.assigned):
+                raise BadField("cilium_routers", router, "is in none of the node's assigned blocks")
         if (origin := request.in_kubernetes) and not (is_subdomain(origin) and node_name(origin) == request.name):
             raise BadField("in_kubernetes", origin, f"is not the Kubernetes Node name of node {request.name!r}")
         if not _ROUTING.fullmatch(request.routing):

@@ -11,14 +11,17 @@ from typing import NoReturn
 
 from cilia.contracts.bgp import KUBERNETES_BGP_PASSWORDS
 from cilia.contracts.keys import Keys
+from cilia.contracts.migration import KUBERNETES_CILIUM_ENDPOINT
 from cilia.diagnostics.metrics import Metrics
 from cilia.process.epochs import per_epoch
 from cilia.process.lifecycle import Loop, run_service
 from cilia.replica.resources import Resources, open_resources
 from cilia.replica.service import Replica
 from services.kubernetes.api.client import connect_api
-from services.kubernetes.api.resources import NODES
+from services.kubernetes.api.resources import CILIUM_NODES, NODES
 from services.kubernetes.bgp_passwords import BgpPasswords
+from services.kubernetes.cilium.objects import read_cilium_node
+from services.kubernetes.cilium.subsystem import BesideCilium, without_cilium
 from services.kubernetes.config import Config
 from services.kubernetes.definitions.own_policy import OwnPolicy
 from services.kubernetes.definitions.subsystem import keep_registered
@@ -49,7 +52,7 @@ async def run(config: Config) -> None:
         async with open_resources("kubernetes", config, unfit=eligibility.why_ineligible) as resources:
             secrets = SecretImports(resources.bus, client, config)
             imports = Imports(config, watches, metrics)
-            following, elected, restarter = _build_subsystems(
+            following, elected, restarter, cilium = _build_subsystems(
                 config, resources, watches, secrets, metrics, imports=imports
             )
             ignored = IgnoredObjects(client, watches.kinds())
@@ -73,7 +76,8 @@ async def run(config: Config) -> None:
             owner = Replica(
                 resources=resources,
                 publishers=(),
-                calls=KUBERNETES_BGP_PASSWORDS.handled_by(passwords.get),
+                calls=KUBERNETES_BGP_PASSWORDS.handled_by(passwords.get)
+                | KUBERNETES_CILIUM_ENDPOINT.handled_by(cilium.wait_exported if cilium else without_cilium),
                 loops=loops,
                 ready=ready,
                 metrics=metrics,
@@ -85,6 +89,7 @@ async def run(config: Config) -> None:
                     + restarter.warnings
                     + own_policy.warnings
                     + gateways.warnings
+                    + (tuple(cilium.warnings()) if cilium else ())
                 ),
             )
             await owner.run()
@@ -98,15 +103,22 @@ def _build_subsystems(
     metrics: Metrics,
     *,
     imports: Imports,
-) -> tuple[dict[str, Loop], dict[str, LeaderTask], Restarter]:
-    """Build the subsystems. Return every replica's loops, the leader's work, and the restarter."""
+) -> tuple[dict[str, Loop], dict[str, LeaderTask], Restarter, BesideCilium | None]:
+    """Build the subsystems. Return every replica's loops, the leader's work, and those that warn."""
     bus, keys, nodes = resources.bus, Keys(config.cluster), watches.watch(NODES, read_node)
-    workloads = Workloads(bus, watches, nodes, metrics, replica_namespace=config.gateways.namespace)
-    members = Nodes(bus, nodes, retaint=config.retaint)
-    passes = imports.wait_for_sync, partial(wait_for_labels, keys, nodes), partial(secrets.wait_for_sync, keys)
+    known = watches.watch(CILIUM_NODES, read_cilium_node) if config.beside_cilium else None
+    workloads = Workloads(bus, watches, nodes, metrics, replica_namespace=config.gateways.namespace, cilium_nodes=known)
+    members = Nodes(bus, nodes, retaint=config.retaint, beside_cilium=config.beside_cilium)
+    passes: list[LeaderTask] = [
+        imports.wait_for_sync,
+        partial(wait_for_labels, keys, nodes),
+        partial(secrets.wait_for_sync, keys),
+    ]
     following: dict[str, Loop] = {"rows": workloads.sync_rows, **members.loops()}
     elected: dict[str, LeaderTask] = {
-        "definitions": partial(keep_registered, has_gateway_api=config.gateways.gateway_api),
+        "definitions": partial(
+            keep_registered, has_gateway_api=config.gateways.gateway_api, beside_cilium=config.beside_cilium
+        ),
         "imports": imports.run,
         "workloads": imports.after_policy_import(workloads.publish),
         "nodes": members.reconcile,
@@ -115,6 +127,14 @@ def _build_subsystems(
         "lost nodes": partial(report_lost_nodes, resources.mirror.barrier, keys, nodes),
         "recovery": partial(report_import, resources.mirror.barrier, watches.degraded_reason, passes),
     }
+    cilium = None
+    if known is not None:
+        cilium = BesideCilium(
+            bus, watches, config, workloads=workloads, nodes=nodes, known=known, members=members.members
+        )
+        following |= cilium.loops()
+        elected |= cilium.tasks()
+        passes.append(cilium.wait_for_sync)
     if config.exports:
         exports = Exports(bus, watches, config, pods=workloads.pods, nodes=nodes, members=members.members)
         following |= exports.loops()
@@ -128,7 +148,7 @@ def _build_subsystems(
     restarter = Restarter(config.unmanaged_pods, workloads.pods, nodes, is_paused)
     if config.unmanaged_pods.restart:
         elected["unmanaged pods"] = restarter.run
-    return following, elected, restarter
+    return following, elected, restarter, cilium
 
 
 async def _follow_etcd(resources: Resources, ready: asyncio.Event) -> None:

@@ -85,10 +85,14 @@ class Config(ReplicaConfig, frozen=True, kw_only=True):
     """Give a node the taint ``node.cilium.io/agent-not-ready`` again when its agent stops
     responding.
     """
+    beside_cilium: bool = False
+    """Some nodes still run Cilium. Exchange nodes and pods with it, and leave it the CRDs, the status
+    of all objects, and the allocation of LoadBalancer addresses.
+    """
     exports: bool = False
     """Write CiliumEndpoints, CiliumIdentities and CiliumNodes to the API server."""
     exports_per_second: float = 20.0
-    """Maximum number of writes per second for ``exports``, for all kinds together."""
+    """Maximum number of writes per second for ``exports`` or ``beside_cilium``, for all kinds."""
     flow_events: bool = False
     """Give pods Kubernetes Events about flows that policy denies."""
     service_forwarding: Forwarding = Forwarding.SNAT
@@ -115,6 +119,10 @@ class Config(ReplicaConfig, frozen=True, kw_only=True):
     def __post_init__(self) -> None:
         ReplicaConfig.__post_init__(self)
         self.require_positive("exports_per_second")
+        if self.exports and self.beside_cilium:
+            raise BadConfig(
+                "exports", "true", reason="would overwrite Cilium's objects; turn it on after the migration"
+            )
         if not is_label(namespace := self.bgp_secrets_namespace):
             reason = f"is not a valid namespace: {LABEL_IN_WORDS}"
             raise BadConfig("bgp_secrets_namespace", namespace, reason=reason)

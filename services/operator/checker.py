@@ -89,7 +89,9 @@ class ClusterChecker:
         return pool_warnings(usages.pools, self.config.pool_share)
 
     async def _check_certificates(self) -> Found:
-        ends = await self.certificates.poll_expiries(list(self.cache.nodes))
+        ends = await self.certificates.poll_expiries(
+            [name for name, row in self.cache.nodes.items() if not row.runs_cilium]
+        )
         now = datetime.fromtimestamp(self.wall_ns() / 1e9, UTC)
         return certificate_warnings(ends, now, self.config.certificate_days)
 

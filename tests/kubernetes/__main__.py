@@ -17,10 +17,11 @@ from functools import partial
 from pathlib import Path
 from typing import Final
 
+from laboratory.cilium.node import CiliumFailed
 from laboratory.kubernetes.binaries import NoKubernetes, find_binaries
 from laboratory.kubernetes.cluster import NAME, ClusterExists, KubernetesCluster, check_machine
 from laboratory.kubernetes.kubeadm import KubeadmCluster
-from tests.kubernetes.images import build_images, load_images
+from tests.kubernetes.images import build_images, load_cilium, load_images
 from tests.kubernetes.kubeadm.site import remote_of
 from tests.kubernetes.scenarios.installation import Installation
 from tests.kubernetes.upstream.build import find_suite
@@ -120,6 +121,23 @@ def carry_out(cluster: KubernetesCluster, parts: list[str], *, keep: bool) -> li
             cluster.down()
 
 
+def check_move(cluster: KubernetesCluster, cilium: Path, routing: str, *, keep: bool) -> list[str]:
+    """Move a cluster of three nodes from a real Cilium, and return the parts that failed."""
+    check_machine()
+    cluster.check_absent()
+    build_images()
+    try:
+        cluster.up()
+        cluster.add_node()
+        load_images(cluster)
+        load_cilium(cluster, cilium)
+        os.environ.update(LABORATORY_CILIUM=str(cilium.resolve()), LABORATORY_ROUTING=routing)
+        return [] if check_scenarios("from_cilium", cluster) else ["the move from Cilium"]
+    finally:
+        if not keep:
+            cluster.down()
+
+
 def main() -> int:
     parser = argparse.ArgumentParser(prog="python -m tests.kubernetes", description=__doc__.partition(":")[0])
     which = parser.add_mutually_exclusive_group()
@@ -127,19 +145,23 @@ def main() -> int:
         "--only", nargs="*", choices=ALL_PARTS, default=ALL_PARTS, help="parts to run; none: only install"
     )
     which.add_argument("--api-only", action="store_const", const=["api"], dest="only", help="start no nodes")
+    which.add_argument("--cilium", type=Path, metavar="DIR", help="only move a cluster from this real Cilium")
+    parser.add_argument("--routing", choices=("tunnel", "native"), default="tunnel", help="of that Cilium")
     parser.add_argument("--name", default=NAME, help="of the cluster")
     parser.add_argument("--keep", action="store_true", help="leave the cluster running")
     parser.add_argument("--allow-skip", action="store_true", help="succeed where Kubernetes can't run, and say why")
     given = parser.parse_args()
     signal.signal(signal.SIGTERM, lambda *_: sys.exit("ended by SIGTERM"))  # as ^C does: nothing is left
     try:
-        failed = carry_out(
-            KubernetesCluster(given.name), [part for part in ALL_PARTS if part in given.only], keep=given.keep
-        )
+        cluster = KubernetesCluster(given.name)
+        if given.cilium:
+            failed = check_move(cluster, given.cilium, given.routing, keep=given.keep)
+        else:
+            failed = carry_out(cluster, [part for part in ALL_PARTS if part in given.only], keep=given.keep)
     except (NoKubernetes, CannotPrepare, NotBuilt) as reason:
         print(f"{'skipped' if given.allow_skip else 'FAILED'}: {reason}")
         return 0 if given.allow_skip else 1
-    except ClusterExists as reason:
+    except (ClusterExists, CiliumFailed) as reason:
         sys.exit(str(reason))
     print(f"FAILED: {', '.join(failed)}" if failed else "all passed")
     return 1 if failed else 0

@@ -19,6 +19,8 @@ from pathlib import Path
 from typing import Any, Final
 
 from cilia import __version__
+from laboratory.cilium.chart import IMAGE as CILIUM_IMAGE
+from laboratory.cilium.chart import cilium_layer
 from laboratory.kubernetes.binaries import CACHE, PREFIX
 from laboratory.kubernetes.cluster import NAME, KubernetesCluster
 from laboratory.kubernetes.image_store import Runtime, open_store
@@ -93,6 +95,14 @@ def load_images(cluster: KubernetesCluster, version: str = VERSION, tree: Path =
         list(threads.map(load, runtimes))
 
 
+def load_cilium(cluster: KubernetesCluster, directory: Path) -> None:
+    """Give nodes that have Cilia's images one of Cilium too, with the programs of a directory."""
+    image = cluster.directory / "cilium.tar"
+    image.write_bytes(_put_on_top(build_images() / "cilia.tar", cilium_layer(directory), CILIUM_IMAGE, user="root"))
+    cluster.load(image)
+    image.unlink()
+
+
 def _import_built(runtime: Runtime, built: Path) -> None:
     held = runtime.ctr("images", "list", "-q").split()
     for name in IMAGES:
@@ -135,7 +145,7 @@ def _read(image: Path) -> tuple[Any, Any]:
         return manifest, member(_blob(manifest["config"]["digest"]))
 
 
-def _put_on_top(base: Path, layer: bytes, name: str) -> bytes:
+def _put_on_top(base: Path, layer: bytes, name: str, *, user: str = "") -> bytes:
     """Return the archive of an image with one more layer, for a node that has the others."""
     files = {"oci-layout": b'{"imageLayoutVersion": "1.0.0"}'}
 
@@ -147,6 +157,7 @@ def _put_on_top(base: Path, layer: bytes, name: str) -> bytes:
     manifest, config = _read(base)
     manifest["layers"].append(add("layer.v1.tar", layer))
     config["rootfs"]["diff_ids"].append(manifest["layers"][-1]["digest"])
+    config["config"]["User"] = user or config["config"]["User"]
     config["history"].append({"created_by": "the packages of a working tree"})
     manifest["config"] = add("config.v1+json", json.dumps(config).encode())
     entry = add("manifest.v1+json", json.dumps(manifest).encode()) | {"annotations": {"io.containerd.image.name": name}}

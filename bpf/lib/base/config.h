@@ -76,6 +76,9 @@ const volatile bool filters_frontends = false;
 /* Pods may reach the world through egress gateways (lib/pipeline/egress.h). */
 const volatile bool has_egress_gateway = false;
 
+/* Some nodes of the cluster may run Cilium (lib/lookup/cilium.h). */
+const volatile bool has_cilium_nodes = false;
+
 /* Responses to egress denials, per second and sender (lib/emit/deny.h); 0: none are sent. */
 const volatile __u32 deny_response_rate = 0;
 

@@ -10,6 +10,7 @@
 
 #include "lib/base/config.h"
 #include "lib/base/drop_reasons.h"
+#include "lib/lookup/cilium.h"
 
 #define TUNNEL_TTL 64
 
@@ -27,7 +28,7 @@ _Static_assert(sizeof(struct bpf_tunnel_key) == 44, "bpf_tunnel_key");
 static __always_inline int set_tunnel(struct __sk_buff *ctx, __u32 identity, __be32 node)
 {
 	struct bpf_tunnel_key key = {
-	    .tunnel_id = identity,
+	    .tunnel_id = tunnel_key_for(identity, node),
 	    .remote_ipv4 = bpf_ntohl(node),
 	    .tunnel_ttl = TUNNEL_TTL,
 	};

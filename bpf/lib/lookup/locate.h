@@ -209,12 +209,12 @@ static __always_inline bool is_external_identity(__u32 identity)
  * its source address. A node's identity is valid only for a node's own addresses. A node learns the
  * identities of its pods before the ipcache does, so any allocated identity is accepted for a pod.
  * It must, however, belong to the cluster that owns the address block. A health endpoint has no
- * ipcache entry of its own. */
+ * ipcache entry of its own. Only identity_from_cilium() claims IDENTITY_POD. */
 static __always_inline bool is_valid_identity(__u32 claimed, __u32 known)
 {
 	if (claimed == IDENTITY_REMOTE_NODE)
 		return is_remote_node(known);
-	if (claimed == IDENTITY_HEALTH)
+	if (claimed == IDENTITY_HEALTH || (has_cilium_nodes && claimed == IDENTITY_POD))
 		return known == IDENTITY_POD;
 	return is_allocated(claimed) && !is_remote_node(known) && is_same_cluster(claimed, known);
 }

@@ -17,6 +17,7 @@
 #include "lib/ct/entry.h"
 #include "lib/lb/backend.h"
 #include "lib/lb/frontend.h"
+#include "lib/lookup/cilium.h"
 #include "lib/lookup/locate.h"
 #include "lib/nat/mapping.h"
 #include "lib/nat/ports.h"
@@ -76,7 +77,9 @@ __noinline int choose_mode(struct nodeport_context *np)
 		return 0;
 	np->fresh.way = WAY_SNAT;
 	np->fresh.tunnel = backend.tunnel;
-	np->fresh.is_to_pod = is_pod(backend.identity);
+	/* Cilium cannot read the LB option, so its pods are like backends outside the cluster. */
+	np->fresh.is_to_pod = is_pod(backend.identity) &&
+			      !(has_cilium_nodes && is_on_cilium(&np->selection.backend.address));
 	if (relays_by_tunnel && np->fresh.is_to_pod)
 		np->fresh.tunnel = relay_tunnel_to(&np->selection.backend.address);
 	return is_unroutable_pod(&backend) ? -DROP_NO_ENDPOINT : 0;
@@ -128,6 +131,17 @@ __noinline int try_external_port(struct __sk_buff *ctx, struct nodeport_context 
 	       is_port_free(ctx, &np->ends);
 }
 
+/* Replace an address of this node with its gateway, because Cilium sends packets for a node's own
+ * address outside the tunnel. */
+__noinline int replace_with_gateway(struct address *address)
+{
+	const struct address *gateway = address ? gateway_for(is_ipv4(address) ? 4 : 6) : NULL;
+
+	if (address && gateway)
+		*address = *gateway;
+	return 0;
+}
+
 /* Set the inner key of `np->fresh`, whose forwarding mode and outer key are already set; returns 0
  * or a verdict. */
 static __always_inline int find_inner_key(struct __sk_buff *ctx, struct nodeport_context *np)
@@ -145,6 +159,8 @@ static __always_inline int find_inner_key(struct __sk_buff *ctx, struct nodeport
 		inner->remote = backend->address;
 		inner->remote_port = backend->port;
 		node_address(is_ipv4(&backend->address) ? 4 : 6, &inner->local);
+		if (has_cilium_nodes && np->fresh.tunnel && !np->fresh.is_to_pod)
+			replace_with_gateway(&inner->local);
 		if (is_no_address(&inner->local))
 			return -DROP_NAT_NO_PORT;
 	}

@@ -13,6 +13,7 @@
 
 #include "lib/base/config.h"
 #include "lib/base/packet.h"
+#include "lib/lookup/cilium.h"
 #include "lib/lookup/encrypted.h"
 #include "lib/parse/cursor.h"
 #include "lib/parse/ipv4.h"
@@ -87,6 +88,8 @@ static __always_inline struct tunnel_source read_tunnel(struct __sk_buff *ctx)
 
 	if (bpf_skb_get_tunnel_key(ctx, &key, sizeof(key), 0) || !key.tunnel_id)
 		return (struct tunnel_source){};
+	if (has_cilium_nodes && runs_cilium(bpf_htonl(key.remote_ipv4)))
+		key.tunnel_id = identity_from_cilium(ctx, key.tunnel_id);
 	return (struct tunnel_source){key.tunnel_id == IDENTITY_HOST ? IDENTITY_REMOTE_NODE
 								     : key.tunnel_id,
 				      bpf_htonl(key.remote_ipv4)};

@@ -22,12 +22,15 @@ def check_agents(survey: StatusResponses, now_ns: int) -> Iterator[Check]:
             Level.ERROR,
             f"{ready}, but there may be more agents: failed to get the node list from the ipam component",
         )
-    elif not survey.agents:
+    elif not survey.agents and not survey.nodes:
         yield Check("agents", Level.ERROR, "no node has joined the cluster")
     elif unready:
         yield Check("agents", Level.ERROR, f"{ready}, not ready: {join_few(unready)}")
     else:
         yield Check("agents", Level.OK, ready)
+    if waiting := [name for name, row in (survey.nodes or {}).items() if row.runs_cilium]:
+        text = f"Cilium enforces policy and serves Services on {join_few(sorted(waiting))}; see 'cilia migrate'"
+        yield Check("migration", Level.OK, text)
     if survey.summarized:
         source = f"{count(survey.summarized, 'agent')} shown as of the latest heartbeat; --fresh queries every agent"
         yield Check("heartbeats", Level.OK, source)

@@ -16,7 +16,7 @@ from cilia.contracts.messages import Empty
 from cilia.contracts.principals import OPTIONAL, SERVICES
 from cilia.contracts.replicas import REPLICA_STATUS, ReplicaStatus
 from cilia.contracts.summaries import SMALL_CLUSTER_NODES
-from cilia.contracts.tables import FINDINGS, NODES, STALE_NODES, Finding, Node, Staleness
+from cilia.contracts.tables import FINDINGS, NODES, STALE_NODES, Finding, Node, Staleness, with_agents
 from cilia.errors import Failure, Refused, Unavailable
 from cilia.rpc.fanout import NodeResponses, query_nodes
 
@@ -60,7 +60,7 @@ async def collect_status(
         mesh = ask(session.call(MESH_SURVEY, Empty(), timeout=REPLY_SECONDS))
         encryption = ask(find_status(session))
         nodes = await _reply_or_none(session.read(NODES, REPLY_SECONDS))
-        names = set(local_nodes if nodes is None else nodes)
+        names = set(local_nodes if nodes is None else with_agents(nodes))
         if nodes is None and (summary := await policies):
             names.update(summary.nodes)
         if fresh or len(names) <= SMALL_CLUSTER_NODES:

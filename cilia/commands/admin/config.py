@@ -159,7 +159,7 @@ async def _call_processes(
     node = getattr(arguments, "node", None)
     if node:
         return [await session.call_named_node(node, call, message)], 0
-    names = [node.name for node in await session.nodes()]
+    names = list(await session.agents())
     responses = await session.call_nodes(names, call, message, REPLY_SECONDS)
     for name, response in responses.items():
         if isinstance(response, Failure):

@@ -18,7 +18,6 @@ from cilia.contracts.builds import Build, BuildGroup, group_by_build
 from cilia.contracts.messages import Empty
 from cilia.contracts.principals import OPTIONAL, SERVICES
 from cilia.contracts.replicas import REPLICA_STATUS, ReplicaStatus
-from cilia.contracts.tables import NODES
 from cilia.errors import Failure, NoResponders, Refused, Unavailable
 from cilia.localcluster.discovery import cluster_names
 
@@ -85,7 +84,7 @@ async def request_builds(session: Session) -> RunningBuilds:
     groups["agent"] = next((each.agents for each in replicas["ipam"] if each.agents), ())
     if not groups["agent"]:  # an older ipam lists the nodes, but not their builds
         try:
-            nodes = await session.read(NODES, RESPONSE_SECONDS)
+            nodes = await session.agents(RESPONSE_SECONDS)
             groups["agent"] = group_by_build(dict.fromkeys(nodes, Build()))
         except Unavailable as error:
             problems.append(f"the versions of the agents are unknown: {error}")

@@ -151,7 +151,7 @@ async def _run_test(arguments: argparse.Namespace, session: Session) -> int:
 
 async def _choose_nodes(arguments: argparse.Namespace, session: Session) -> list[Node]:
     stale = await session.stale_nodes()
-    alive = [node for node in await session.nodes() if node.name not in stale]
+    alive = [node for node in (await session.agents()).values() if node.name not in stale]
     if stale:
         inform(f"not tested, because these nodes are stale (no recent heartbeat): {', '.join(sorted(stale))}")
     wanted = [node for node in alive if node.name in arguments.nodes] if arguments.nodes else alive[: arguments.most]

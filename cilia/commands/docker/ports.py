@@ -32,7 +32,7 @@ def add_ports(group: Parsers) -> None:
 
 async def list_ports(arguments: argparse.Namespace, session: Session) -> int:
     """Print the ports that the drivers have reported. Return 1 if an agent did not respond."""
-    nodes = [each.name for each in await session.nodes()]
+    nodes = list(await session.agents())
     reports = await session.call_nodes(nodes, AGENT_DOCKER_STATE, Empty(), AGENT_SECONDS)
     views: list[PortView] = []
     for node, report in reports.items():

@@ -18,7 +18,6 @@ from cilia.contracts.agent import AGENT_STATUS
 from cilia.contracts.encryption import EncryptionStatus, NodeEncryption, Phase
 from cilia.contracts.ids import NodeName
 from cilia.contracts.messages import Empty
-from cilia.contracts.tables import NODES
 from cilia.errors import Failure, Unknown
 
 MAX_ROWS: Final = 30
@@ -53,7 +52,7 @@ def add_subcommands(subcommands: Parsers) -> None:
 
 async def show(arguments: argparse.Namespace, session: Session) -> None:
     """Print the report, with the stragglers before the other nodes."""
-    status, known, output = await fetch_status(session), await session.read(NODES), arguments.output
+    status, known, output = await fetch_status(session), await session.agents(), arguments.output
     for name in arguments.names:
         if name not in known:
             raise Unknown("node", name, known)

@@ -13,7 +13,8 @@ from cilia.commands.arguments import Parsers, add_output, add_repeatable, add_se
 from cilia.commands.full_package import require_agent
 from cilia.commands.grammar import DRY_RUNS
 from cilia.commands.kubernetes.choice import cluster_named
-from cilia.commands.migrate.nodes import CLEANUP_PROGRAM, clean_nodes
+from cilia.commands.kubernetes.programs import programs_for
+from cilia.commands.migrate.nodes import CLEANUP_PROGRAM, CleanupPods, clean_nodes
 from cilia.commands.network.node_check import parse_network
 from cilia.commands.output import inform
 from cilia.contracts.migration import CleanupItem, CleanupRequest, Outcome
@@ -82,12 +83,17 @@ def clean(arguments: argparse.Namespace) -> int:
         inform(f"Cilium's pods on {where} will lose their network. Type 'yes' to continue.")
         if not sys.stdin.isatty() or sys.stdin.readline().strip() != "yes":
             raise NotConfirmed
-    items = _clean_host(request) if is_local else clean_nodes(arguments, request)
+    items = _clean_host(request) if is_local else clean_nodes(_pods_of(arguments), arguments.node, request)
     first = int(is_local)
     rows = ((at.node, at.outcome, at.kind, ": ".join(filter(None, (at.name, at.reason))))[first:] for at in items)
     columns = ("node", "outcome", "kind", "detail")[first:]
     arguments.output.listing(items, columns, rows, empty="Cilium has left nothing to remove")
     return int(any(each.outcome is Outcome.FAILED for each in items))
+
+
+def _pods_of(arguments: argparse.Namespace) -> CleanupPods:
+    secrets = [arguments.pull_secret] if arguments.pull_secret else []
+    return CleanupPods(programs_for(cluster_named(arguments)), arguments.image, secrets, arguments.timeout)
 
 
 def _clean_host(request: CleanupRequest) -> list[CleanupItem]:

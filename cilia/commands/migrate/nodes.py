@@ -1,21 +1,19 @@
 """Runs ``cilia migrate cleanup`` on Kubernetes nodes, in one short-lived pod per node."""
 
-import argparse
 import json
 import secrets
 import time
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from functools import partial
 from ipaddress import IPv4Network, IPv6Network, collapse_addresses
-from typing import Final
+from typing import Final, NamedTuple
 
 import msgspec
 from msgspec.structs import replace
 
 from cilia.client.formatting import count, join_few
-from cilia.commands.kubernetes.choice import cluster_named
-from cilia.commands.kubernetes.programs import ProgramFailed, Programs, programs_for
+from cilia.commands.kubernetes.programs import ProgramFailed, Programs
 from cilia.commands.migrate.cluster import AGENT_SELECTOR, list_objects
 from cilia.commands.output import inform
 from cilia.contracts.migration import CleanupItem, CleanupRequest, Outcome
@@ -26,7 +24,9 @@ from cilia.policy.language.documents import Field
 CLEANUP_PROGRAM: Final = "services.agent.cilium_cleanup"
 NAMESPACE: Final = "kube-system"
 """It exists before Cilia is installed, and admits privileged pods."""
+LINUX_SELECTOR: Final = "--selector=kubernetes.io/os!=windows"
 _RUN_LABEL: Final = "cilia.io/cilium-cleanup"
+_CILIUM_NODES: Final = "ciliumnodes.cilium.io"
 _POLL_SECONDS: Final = 1.0
 _CONCURRENT_LOGS: Final = 8
 _FINISHED_PHASES: Final = ("Succeeded", "Failed")
@@ -41,17 +41,26 @@ class CiliumStillRunning(Failure):
         )
 
 
-def clean_nodes(arguments: argparse.Namespace, request: CleanupRequest) -> list[CleanupItem]:
-    """Clean the selected nodes, and delete the pods again.
+class CleanupPods(NamedTuple):
+    """How the pods are run."""
+
+    programs: Programs
+    image: str
+    pull_secrets: Sequence[str]
+    timeout_seconds: float
+
+
+def clean_nodes(how: CleanupPods, names: Sequence[str], request: CleanupRequest) -> list[CleanupItem]:
+    """Clean the named nodes, or else all, and delete the pods again.
 
     Raises:
         BadInput: A node does not exist.
         CiliumStillRunning: Cilium runs on one of the nodes, and this is not a dry run.
     """
-    programs = Programs(programs_for(cluster_named(arguments)).context, NAMESPACE)
-    listed = programs.kubectl("get", "nodes", "--selector=kubernetes.io/os!=windows", "--output=name")
+    programs = Programs(how.programs.context, NAMESPACE)
+    listed = programs.kubectl("get", "nodes", LINUX_SELECTOR, "--output=name")
     known = {each.partition("/")[2] for each in listed.split()}
-    nodes = set(arguments.node) or known
+    nodes = set(names) or known
     if unknown := sorted(nodes - known):
         raise BadInput(f"--node {join_few(unknown)}", "the cluster has no such Linux node")
     running = nodes & {text_at(at, "spec", "nodeName") for at in list_objects(programs, "pods", AGENT_SELECTOR)}
@@ -59,13 +68,13 @@ def clean_nodes(arguments: argparse.Namespace, request: CleanupRequest) -> list[
         raise CiliumStillRunning(sorted(running))
     request = replace(request, pod_networks=request.pod_networks or _find_pod_networks(programs))
     run = secrets.token_hex(4)
-    selector, spec = f"--selector={_RUN_LABEL}={run}", _pod_spec(arguments, request)
+    selector, spec = f"--selector={_RUN_LABEL}={run}", _pod_spec(how, request)
     metadata = {"generateName": "cilia-cilium-cleanup-", "labels": {_RUN_LABEL: run}}
     pods = [{"apiVersion": "v1", "kind": "Pod", "metadata": metadata, "spec": spec | {"nodeName": at}} for at in nodes]
     inform(f"starting a cleanup pod in {NAMESPACE} on {count(len(nodes), 'node')}")
     try:
         programs.kubectl("create", "--filename=-", text=json.dumps({"apiVersion": "v1", "kind": "List", "items": pods}))
-        found = _wait_for_pods(programs, selector, arguments.timeout)
+        found = _wait_for_pods(programs, selector, how.timeout_seconds)
         with ThreadPoolExecutor(_CONCURRENT_LOGS) as pool:
             results = pool.map(lambda node: _read_result(programs, node, found.get(node)), sorted(nodes))
             return [item for items in results for item in items]
@@ -73,16 +82,20 @@ def clean_nodes(arguments: argparse.Namespace, request: CleanupRequest) -> list[
         programs.kubectl("delete", "pods", selector, "--wait=false")
 
 
+def find_blocks(programs: Programs) -> list[str]:
+    """Return the address blocks of all CiliumNodes."""
+    if not programs.kubectl("get", "crd", _CILIUM_NODES, "--ignore-not-found", "--output=name"):
+        return []
+    return [text_at(cidr) for node in list_objects(programs, _CILIUM_NODES) for cidr in _blocks_of(node)]
+
+
 def _find_pod_networks(programs: Programs) -> tuple[str, ...]:
-    resource = "ciliumnodes.cilium.io"
-    if not programs.kubectl("get", "crd", resource, "--ignore-not-found", "--output=name"):
-        return ()
-    cidrs = [text_at(cidr) for node in list_objects(programs, resource) for cidr in _blocks_of(node)]
+    cidrs = find_blocks(programs)
     try:
         four = collapse_addresses(IPv4Network(each) for each in cidrs if ":" not in each)
         six = collapse_addresses(IPv6Network(each) for each in cidrs if ":" in each)
     except ValueError as error:
-        raise BadInput(resource, f"{error}; pass --pod-network") from None
+        raise BadInput(_CILIUM_NODES, f"{error}; pass --pod-network") from None
     return tuple(map(str, (*four, *six)))
 
 
@@ -92,7 +105,7 @@ def _blocks_of(node: Field) -> Iterator[Field]:
         yield from list_at(pool, "cidrs")
 
 
-def _pod_spec(arguments: argparse.Namespace, request: CleanupRequest) -> dict[str, object]:
+def _pod_spec(how: CleanupPods, request: CleanupRequest) -> dict[str, object]:
     inside = replace(
         request,
         bpffs=f"/host{request.bpffs}",
@@ -107,7 +120,7 @@ def _pod_spec(arguments: argparse.Namespace, request: CleanupRequest) -> dict[st
     }
     container = {
         "name": "cleanup",
-        "image": arguments.image,
+        "image": how.image,
         "command": ["python3", "-m", CLEANUP_PROGRAM, msgspec.json.encode(inside).decode()],
         "securityContext": {"privileged": True, "runAsUser": 0, "readOnlyRootFilesystem": True},
         "volumeMounts": [{"name": name, "mountPath": path} for name, (_, path, _) in mounts.items()],
@@ -119,7 +132,7 @@ def _pod_spec(arguments: argparse.Namespace, request: CleanupRequest) -> dict[st
         "automountServiceAccountToken": False,
         "priorityClassName": "system-node-critical",
         "tolerations": [{"operator": "Exists"}],
-        "imagePullSecrets": [{"name": arguments.pull_secret}] if arguments.pull_secret else [],
+        "imagePullSecrets": [{"name": each} for each in how.pull_secrets],
         "containers": [container],
         "volumes": [{"name": name, "hostPath": {"path": at, "type": kind}} for name, (at, _, kind) in mounts.items()],
     }

@@ -70,7 +70,7 @@ async def show_routes(arguments: argparse.Namespace, session: Session) -> int:
 
 async def _read_peers(arguments: argparse.Namespace, session: Session) -> tuple[list[BgpPeer], int]:
     await session.require_nodes(arguments.node)
-    nodes = arguments.node or [node.name for node in await session.nodes()]
+    nodes = arguments.node or list(await session.agents())
     peers, code = list[BgpPeer](), 0
     for node, response in (await session.call_nodes(nodes, bgp.AGENT_BGP_PEERS, Empty(), 10.0)).items():
         if isinstance(response, BgpPeers):

@@ -33,7 +33,7 @@ async def list_gateways(arguments: argparse.Namespace, session: Session) -> int:
         inform(FEATURE_OFF)
     if missing := {*arguments.names} - policies.keys():
         raise Unknown("egress gateway policy", min(missing), policies)
-    nodes = [node.name for node in await session.nodes()] if policies else []
+    nodes = list(await session.agents()) if policies else []
     responses = await session.call_nodes(nodes, AGENT_EGRESS, AskEgress(), READ_SECONDS)
     reports = {node: each for node, each in responses.items() if isinstance(each, EgressStatus)}
     views = [view for name in arguments.names or sorted(policies) for view in view_gateways(policies[name], reports)]

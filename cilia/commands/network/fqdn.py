@@ -66,7 +66,7 @@ async def show_records(arguments: argparse.Namespace, session: Session) -> int:
         if nodes and node not in nodes:
             raise BadInput(f"--pod {arguments.pod!r}", f"runs on {node}, which --node excludes")
         nodes, request = [node], replace(request, namespace="", endpoint=reference.id)
-    nodes = nodes or [each.name for each in await session.nodes()]
+    nodes = nodes or list(await session.agents())
     records, failed = await read_records(session, [(node, request) for node in nodes], limit=arguments.limit)
     shown = sorted(records, key=lambda each: (each.pod, each.name, each.address))[: arguments.limit]
     columns = ("name", "address", "pod", "node", "ttl", "expires", "for policy")

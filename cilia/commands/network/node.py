@@ -65,7 +65,7 @@ async def show_nodes(arguments: argparse.Namespace, session: Session) -> None:
     rows = (
         (
             node.name,
-            describe_state(stale.get(node.name), time.time_ns())
+            ("none, runs Cilium" if node.runs_cilium else describe_state(stale.get(node.name), time.time_ns()))
             + (", drained" if node.draining else "")
             + (", cordoned" if node.is_cordoned else "")
             + (", absent" if node.is_absent else ""),

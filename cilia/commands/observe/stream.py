@@ -10,7 +10,7 @@ from cilia.commands.output import inform, warn
 from cilia.commands.session import try_lookup
 from cilia.contracts.ids import NodeName
 from cilia.contracts.names import is_label
-from cilia.contracts.tables import NODES, Node
+from cilia.contracts.tables import Node
 from cilia.errors import Unavailable, Unknown
 from cilia.relay.agents import ClusterAgents
 from cilia.relay.live import in_background
@@ -34,7 +34,7 @@ async def find_agents(session: Session, query: FlowQuery) -> ClusterAgents:
         raise Unknown("node", impossible[0])
     stale = await try_lookup("stale nodes", session.stale_nodes()) or {}
     needs_all = query.includes_past and not named
-    nodes = await session.read(NODES) if needs_all else {name: Node(name, "") for name in named or stale}
+    nodes = await session.agents() if needs_all else {name: Node(name, "") for name in named or stale}
     return ClusterAgents(session.bus, lambda: nodes, lambda: stale)
 
 

@@ -28,7 +28,6 @@ from cilia.contracts.secrets import (
     Secret,
     SecretChanged,
 )
-from cilia.contracts.tables import NODES
 from cilia.errors import BadInput, Failure, Unavailable, Unknown
 from cilia.pki.policy_secrets import CERTIFICATE, PRIVATE_KEY, InvalidSecret, check_secret
 
@@ -177,7 +176,7 @@ async def _wait_for_agents(arguments: argparse.Namespace, session: Session, name
     """With ``--wait``, ask every agent, because only the agents know which secrets they hold."""
     if not arguments.wait:
         return
-    nodes, request = sorted(await session.read(NODES)), AwaitSecrets(tuple(names), arguments.timeout)
+    nodes, request = list(await session.agents()), AwaitSecrets(tuple(names), arguments.timeout)
     responses = await session.call_nodes(nodes, AGENT_SECRETS_WAIT, request, arguments.timeout + 1)
     if late := [f"{node}: {response}" for node, response in responses.items() if isinstance(response, Failure)]:
         raise Unavailable(

@@ -116,7 +116,7 @@ async def _collect_files(arguments: argparse.Namespace, collection: Collection) 
 async def _all_nodes(session: Session) -> list[NodeName]:
     """Return the names of all nodes. If that fails, print a note and return an empty list."""
     try:
-        return [node.name for node in await session.nodes()]
+        return list(await session.agents())
     except (Refused, Unavailable) as error:
         inform(f"failed to list the nodes: {error}; specify them with --node")
         return []

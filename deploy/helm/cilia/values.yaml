@@ -54,6 +54,10 @@ apiServers: []
 # `ipBlock` always matches them.
 policyCIDRMatchMode: []
 
+# Run beside Cilium while the nodes move one by one (docs/guides/migration.md). The agent then runs only on the
+# nodes that `cilia migrate node` has moved.
+besideCilium: false
+
 # Fixed source addresses for pods that leave the cluster (docs/guides/egress-gateway.md).
 egressGateway:
   # Enforce CiliumEgressGatewayPolicies.

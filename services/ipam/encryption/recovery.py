@@ -128,7 +128,7 @@ class Recovery:
     async def check_nodes(self, *, besides: str = "") -> bool:
         """Compare the plan with some nodes' copies, once. Return False if no node responds."""
         if not self._is_confirmed:
-            names = [name for name in self._cache.nodes if name != besides]
+            names = [name for name in sorted(self._cache.agents) if name != besides]
             requested = random.sample(names, min(len(names), MAX_POLLED_NODES))
             if not requested:
                 return True

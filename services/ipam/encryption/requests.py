@@ -121,6 +121,11 @@ class EncryptionRequests:
         plan = _changed_plan(stored, request, stamp)
         if plan == stored:
             return plan
+        if others := sorted(self.grants.cache.nodes.keys() - self.grants.cache.agents):
+            text = (
+                f"node {others[0]} still runs Cilium, whose WireGuard does not interoperate; finish the migration first"
+            )
+            raise Refused(Problem(ProblemCode.CONFLICT, text))
         is_direct = plan.target.phase is not stored.target.phase and not self.grants.cache.nodes
         if is_direct and (settled := await self.store.settle_if_empty(self.settings.apply(plan, stamp), revision)):
             return settled

@@ -15,7 +15,7 @@ from services.kubernetes.api.client import Request
 from services.kubernetes.api.errors import NotFound
 from services.kubernetes.api.writer import Writer
 from services.kubernetes.definitions.resources import CLASS_CONFIG, DEFINITIONS, EDITION, Definition
-from services.kubernetes.definitions.upgrade import Manifest, is_current, upgrade
+from services.kubernetes.definitions.upgrade import CILIUM_SCHEMA_LABEL, Manifest, is_current, upgrade
 from services.kubernetes.term import Term
 
 log = logging.getLogger(__name__)
@@ -24,8 +24,8 @@ CHECK_SECONDS: Final = 300.0
 """Interval at which the CRDs are checked, and restored if they were deleted or replaced."""
 
 
-async def register(api: Writer, definition: Definition) -> None:
-    """Create or upgrade a definition; nothing is written if it is current.
+async def register(api: Writer, definition: Definition, *, beside_cilium: bool = False) -> None:
+    """Create or upgrade a definition. One that is current, or that Cilium still uses, is left alone.
 
     Raises:
         Unavailable: The server refused, or the definition changed meanwhile.
@@ -36,20 +36,22 @@ async def register(api: Writer, definition: Definition) -> None:
     except NotFound:
         await api.create(kind, definition.manifest())
     else:
+        if beside_cilium and CILIUM_SCHEMA_LABEL in found["metadata"].get("labels", {}):
+            return
         if is_current(found["metadata"].get("labels", {})):
             return
         await api.replace(kind, definition.name, upgrade(found, definition))
     log.info("registered a CRD", extra={"definition": definition.name, "edition": EDITION})
 
 
-async def keep_registered(term: Term, *, has_gateway_api: bool = False) -> None:
+async def keep_registered(term: Term, *, has_gateway_api: bool = False, beside_cilium: bool = False) -> None:
     """Keep all CRDs registered until cancelled. A rejected CRD does not block the others."""
     backoff = Backoff(0.5, 30.0)
     while True:
         is_done = True
         for definition in (*DEFINITIONS, CLASS_CONFIG) if has_gateway_api else DEFINITIONS:
             try:
-                await register(term.api, definition)
+                await register(term.api, definition, beside_cilium=beside_cilium)
             except Unavailable as error:
                 log.warning("failed to register CRD %s, will retry: %s", definition.name, error)
                 is_done = False

@@ -7,11 +7,14 @@ import asyncio
 from collections.abc import Callable
 from contextlib import suppress
 from dataclasses import dataclass
+from typing import Generic, TypeVar
 
 from services.kubernetes.api.errors import NotFound
 from services.kubernetes.api.reflector import Reflector
 from services.kubernetes.api.writer import Writer
 from services.kubernetes.exports.desired import Body, ExportedObject, digest_of
+
+T = TypeVar("T", bound=ExportedObject)
 
 
 class RateLimiter:
@@ -34,7 +37,7 @@ class RowPending(Exception):
 
 
 @dataclass(frozen=True, slots=True)
-class KindExporter:
+class KindExporter(Generic[T]):
     """The actual and the desired objects of one kind.
 
     Attributes:
@@ -42,7 +45,7 @@ class KindExporter:
             RowPending.
     """
 
-    present: Reflector[ExportedObject]
+    present: Reflector[T]
     desired: Callable[[str], Body | None]
 
     async def reconcile(self, api: Writer, rate: RateLimiter, key: str) -> bool:

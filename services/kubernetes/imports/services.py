@@ -90,6 +90,7 @@ def read_service(
     defaults: Mapping[str, str] | None = None,
     *,
     has_gateways: bool = False,
+    beside_cilium: bool = False,
     node_ipam: NodeIpam = NodeIpam.DISABLED,
 ) -> ImportedObject:
     """Read a Service.
@@ -97,6 +98,7 @@ def read_service(
     Args:
         defaults: Annotations that it gets if it is reachable from outside and lacks them.
         has_gateways: Keep ``appProtocol``, which only gateways use.
+        beside_cilium: Cilium still allocates the LoadBalancer addresses.
         node_ipam: Decides whether a LoadBalancer without a class gets the addresses of nodes.
     """
     found = _SERVICE_DECODER.decode(text)
@@ -116,7 +118,9 @@ def read_service(
     spec = _with_external_ips(spec, () if is_headless else tuple(filter(spec.has_family, spec.external_ips)))
     ingress = tuple(each for each in found.status.load_balancer.ingress if each.ip and spec.has_family(each.ip))
     foreign = _third_party_class(found) if is_balancer else None
-    is_on_nodes = is_balancer and spec.load_balancer_class == NODE_CLASS
+    if is_balancer and beside_cilium:
+        foreign = foreign or DEFAULT_CLASS
+    is_on_nodes = is_balancer and not foreign and spec.load_balancer_class == NODE_CLASS
     if foreign or is_on_nodes or not is_balancer:
         spec = replace(spec, load_balancer_class=NODE_CLASS if is_on_nodes else foreign, load_balancer_ip=None)
     heeded = _effective_annotations(is_balancer=is_balancer, is_foreign=bool(foreign), is_on_nodes=is_on_nodes)

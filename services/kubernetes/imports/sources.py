@@ -52,12 +52,22 @@ class Sources:
     """
 
     def __init__(
-        self, watches: Watches, service_defaults: Mapping[str, str], gateways: GatewaysConfig, *, node_ipam: NodeIpam
+        self,
+        watches: Watches,
+        service_defaults: Mapping[str, str],
+        gateways: GatewaysConfig,
+        *,
+        node_ipam: NodeIpam,
+        beside_cilium: bool = False,
     ) -> None:
         readers: dict[resources.Resource, Callable[[Raw], ImportedObject | None]] = {
             **{each: partial(read_generic_object, each) for each in resources.IMPORTED.values()},
             resources.SERVICES: partial(
-                read_service, defaults=service_defaults, has_gateways=gateways.is_enabled, node_ipam=node_ipam
+                read_service,
+                defaults=service_defaults,
+                beside_cilium=beside_cilium,
+                has_gateways=gateways.is_enabled,
+                node_ipam=node_ipam,
             ),
             resources.ENDPOINT_SLICES: partial(read_slice, has_gateways=gateways.is_enabled),
         }
@@ -68,6 +78,8 @@ class Sources:
             for each, read in readers.items()
         }
         self.reflectors |= watch_gateway_kinds(watches, gateways)
+        self.beside_cilium = beside_cilium
+        """Cilium still writes the status of the objects."""
         self.turn = asyncio.Lock()
         """Held while the keys of a kind are reported, and while an importer collects a round."""
         self._listed: set[str] = set()

@@ -86,7 +86,7 @@ class StatusWriter:
 
     def _patch(self, key: str, found: ImportedObject, refusal: Refusal | None) -> dict[str, object]:
         kind, now = kind_of(key), datetime.now(UTC).strftime("%Y-%m-%dT%H:%M:%SZ")
-        if not KINDS[kind].status or found.is_foreign:
+        if not KINDS[kind].status or found.is_foreign or self._sources.beside_cilium:
             return {}
         if kind == ServiceSpec.kind:
             return patch_service(found, self._addresses(key), now)

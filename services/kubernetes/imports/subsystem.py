@@ -48,7 +48,9 @@ class Imports:
 
     def __init__(self, config: Config, watches: Watches, metrics: Metrics) -> None:
         defaults = default_annotations(config.service_forwarding, config.service_algorithm)
-        self.sources = Sources(watches, defaults, config.gateways, node_ipam=config.node_ipam)
+        self.sources = Sources(
+            watches, defaults, config.gateways, beside_cilium=config.beside_cilium, node_ipam=config.node_ipam
+        )
         self.gateway_object_changed = Signal[[str]]()
         """Emits the key of a Gateway API object or Ingress that was changed, stored or refused."""
         self._keys, self._counters = Keys(config.cluster), ImportCounters()

@@ -49,12 +49,12 @@ MAX_BACKOFF_SECONDS: Final = 3.0
 class Nodes:
     """Every replica mirrors the tables (``loops``), and the leader reconciles (``keep``)."""
 
-    def __init__(self, bus: Bus, nodes: Reflector[Node], *, retaint: bool) -> None:
+    def __init__(self, bus: Bus, nodes: Reflector[Node], *, retaint: bool, beside_cilium: bool = False) -> None:
         self.members = TableStore(bus, NODES, lambda name, row: row.in_kubernetes and name)
         """The registered nodes that are Kubernetes Nodes."""
         self._stale = TableStore(bus, STALE_NODES, lambda name, _: name)
         self._nodes = nodes
-        self._retaint = retaint
+        self._retaint, self._beside_cilium = retaint, beside_cilium
 
     def loops(self) -> dict[str, Loop]:
         """Return the loops to supervise."""
@@ -84,6 +84,10 @@ class Nodes:
         node = self._nodes.objects.get(key := member.in_kubernetes)
         if node is None:
             return await self._unregister(term, key, member.name)
+        if member.runs_cilium:
+            if not self._beside_cilium:  # nothing would keep its pods up to date
+                await term.bus.call(IPAM_UNREGISTER, UnregisterNode(member.name))
+            return True
         if member.name not in self._stale.objects:
             return await self._clear_taint(term, node, member.name)
         if self._retaint and not is_tainted(node):

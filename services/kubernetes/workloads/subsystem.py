@@ -5,9 +5,12 @@ Agents therefore need no connection to the API server. Only the leader publishes
 
 import asyncio
 from collections.abc import Iterable, Iterator, Mapping
+from contextlib import nullcontext
 from functools import partial
 from itertools import islice
 from typing import Any, Final, TypeVar
+
+from msgspec.structs import replace
 
 from cilia.bus import Bus
 from cilia.concurrency.notify import Wakeup
@@ -18,6 +21,7 @@ from cilia.diagnostics.metrics import Metrics
 from cilia.table.publisher import TablePublisher
 from services.kubernetes.api.reflector import Reflector
 from services.kubernetes.api.resources import NAMESPACES, PODS
+from services.kubernetes.cilium.objects import CiliumNode
 from services.kubernetes.node import Node
 from services.kubernetes.term import Term
 from services.kubernetes.watches import Watches
@@ -35,12 +39,20 @@ class Workloads:
     """Every replica keeps the rows up to date (``derive``), and the leader publishes them."""
 
     def __init__(
-        self, bus: Bus, watches: Watches, nodes: Reflector[Node], metrics: Metrics, *, replica_namespace: str = ""
+        self,
+        bus: Bus,
+        watches: Watches,
+        nodes: Reflector[Node],
+        metrics: Metrics,
+        *,
+        replica_namespace: str = "",
+        cilium_nodes: Reflector[CiliumNode] | None = None,
     ) -> None:
         self.pods = watches.watch(PODS, read_pod)
-        self._namespaces = watches.watch(NAMESPACES, read_namespace, metadata_only=True)
+        self.namespaces = watches.watch(NAMESPACES, read_namespace, metadata_only=True)
         self._nodes = nodes
-        self._rows = Rows(self.pods.objects, self._namespaces.objects, replica_namespace)
+        self._cilium_nodes = cilium_nodes
+        self._rows = Rows(self.pods.objects, self.namespaces.objects, replica_namespace)
         self._machines: dict[str, dict[NodeName, Machine]] = {}
         self._turn = asyncio.Lock()
         self._of_pods = TablePublisher(bus, WORKLOADS, computed=self._rows.by_node, turn=self._turn)
@@ -54,12 +66,15 @@ class Workloads:
     async def sync_rows(self) -> None:
         """Keep the rows in sync with the API server's objects until cancelled."""
         pods, namespaces, nodes = set[str](), set[str](), set[str]()
-        for each in (self.pods, self._namespaces, self._nodes):
+        if self._cilium_nodes:
+            await self._cilium_nodes.complete.wait()
+        for each in (self.pods, self.namespaces, self._nodes):
             await each.complete.wait()
         with (
             self.pods.subscribe(partial(self._note, pods), from_now=True),
-            self._namespaces.subscribe(partial(self._note, namespaces), from_now=True),
+            self.namespaces.subscribe(partial(self._note, namespaces), from_now=True),
             self._nodes.subscribe(partial(self._note, nodes)),
+            self._cilium_nodes.subscribe(partial(self._note, nodes)) if self._cilium_nodes else nullcontext(),
         ):
             backlog: Iterator[str] = iter(self.pods.objects)
             while True:
@@ -110,6 +125,8 @@ class Workloads:
                 if found is None
                 else Machine(tuple(sorted(found.metadata.labels.items())), found.spec.pod_cidrs, key)
             )
+            if row and self._cilium_nodes and (known := self._cilium_nodes.objects.get(key)):
+                row = replace(row, cilium_cidrs=known.spec.ipam.pod_cidrs)
             if row is not None:
                 self._machines[name] = {name: row}
             if row != before:

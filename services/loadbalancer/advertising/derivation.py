@@ -25,6 +25,7 @@ from cilia.contracts.services import Service
 from cilia.contracts.tables import Node
 from cilia.net.spans import family_of
 from services.loadbalancer.advertising import conditions
+from services.loadbalancer.advertising.cilium import CiliumAnnouncements
 from services.loadbalancer.advertising.objects import LabelledPool, NodeAnnouncements, Objects
 from services.loadbalancer.advertising.substitutes import Substitutes
 
@@ -55,6 +56,7 @@ class AnnouncementTables:
         self._matches, self._conflicts = conditions.Nodes(), conditions.Nodes()
         self._choices = Counter[tuple[ServiceChoice, int]]()
         """Services and IP family -> number of rules on all nodes that announce them."""
+        self._cilium = CiliumAnnouncements()
         self._substitutes = Substitutes()
         self._silent = Index[str, str, bool]()
         self._outdated_nodes: set[str] = set()
@@ -67,7 +69,7 @@ class AnnouncementTables:
     def list_announcers(self) -> list[str]:
         """Return the nodes that may announce Service addresses."""
         if any(pool.spec.announces for pool in self._catalog.pools.values()):
-            return sorted(self._nodes)
+            return sorted(name for name, node in self._nodes.items() if not node.runs_cilium)
         return sorted(name for name, each in self._resolved.items() if each.row.l2 or each.row.exports)
 
     def set_node(self, name: str, node: Node | None) -> None:
@@ -104,6 +106,9 @@ class AnnouncementTables:
             self._outdated_nodes.update(self._nodes)
         is_due = self._has_new_objects or self._has_new_pools or self._has_new_reports
         self._has_new_reports = False
+        if self._update_cilium():
+            self._outdated_nodes.update(self._nodes)
+            self._has_new_pools = True
         for name in sorted(self._outdated_nodes):
             is_due |= self._derive_node(name, changed.announcements)
             yield
@@ -127,10 +132,22 @@ class AnnouncementTables:
             return NodeAnnouncements(Announcements(unknown=f"{damaged} cannot be read; apply it again, or delete it"))
         return self._objects.resolve(node, selectable_labels(node, self._labels.get(node.name)))
 
+    def _update_cilium(self) -> bool:
+        """Follow the changed nodes that run Cilium; return True if their rules differ now."""
+        before = self._cilium.snapshot()
+        for name in self._outdated_nodes:
+            node = self._nodes.get(name)
+            if node and node.runs_cilium:
+                self._cilium.put(name, self._resolve(node).row, selectable_labels(node, self._labels.get(name)))
+            else:
+                self._cilium.remove(name)
+        return before != self._cilium.snapshot()
+
     def _derive_node(self, name: str, changed: dict[str, Announcements | None]) -> bool:
         """Recompute a node's row; return True if other objects apply to the node now."""
         old = self._resolved.get(name, NodeAnnouncements())
         new = self._resolve(self._nodes[name]) if name in self._nodes else NodeAnnouncements()
+        new = new._replace(row=self._cilium.left_to_cilia(name, new.row))
         self._substitutes.update(name, old.row, new.row)
         if new.row.is_leaving:
             new = new._replace(row=replace(new.row, substitutes=self._substitutes.choose(name, new.row)))
@@ -154,7 +171,8 @@ class AnnouncementTables:
             chosen = set(service.announced_ips)
             for choice, family in self._choices:
                 chosen |= {each for each in choice.addresses_of(name, service) if family_of(each) == family}
-            new = set(map(self._pool_of, set(service.exclusive_ips) - chosen)) - {conditions.NO_POOL}
+            silent = set(service.exclusive_ips) - chosen - self._cilium.addresses_of(name, service)
+            new = set(map(self._pool_of, silent)) - {conditions.NO_POOL}
             for each in chosen if service.has_backends or not service.balancing.external_local else ():
                 expected.setdefault(self._pool_of(each), set()).add(each)
         for each in old ^ new:
@@ -170,7 +188,7 @@ class AnnouncementTables:
 
     def _derive_conditions(self, changed: dict[str, tuple[Condition, ...] | None]) -> None:
         new = dict(conditions.object_statuses(self._objects, self._matches, self._conflicts))
-        has_rule = any(choice.balancer_ips for choice, _ in self._choices)
+        has_rule = any(choice.balancer_ips for choice in (*(each for each, _ in self._choices), *self._cilium.choices))
         for name, (pool, *_) in self._catalog.pools.items():
             reported = self.reported.get(name, conditions.PENDING) if self.expected[name] else conditions.CONFIRMED
             has_announcer = has_rule or pool.announces

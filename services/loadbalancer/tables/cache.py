@@ -279,6 +279,8 @@ class Cache:
         site = self._read(event, NodeLocation.read)
         row = _NODE_DECODER.decode(event.record.value) if site else None
         self.advertising.set_node(node, row)
+        if row and row.runs_cilium:  # it has no agent that could check, serve or confirm anything
+            site, row = None, None
         self.egress.set_node(node, row)
         self.candidates.set_node(node, row)
         self.tables.touch_spans(self.topology.update(node, site, is_stale=node in self.topology.stale))

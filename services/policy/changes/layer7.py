@@ -152,4 +152,4 @@ async def _read_nodes(informer: PolicyInformer, names: Collection[NodeName]) -> 
     for record in records:
         with suppress(msgspec.DecodeError):  # ipam reports unreadable nodes
             nodes.append(_NODE_DECODER.decode(record.value))
-    return nodes
+    return [each for each in nodes if not each.runs_cilium]

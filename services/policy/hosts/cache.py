@@ -129,8 +129,10 @@ class HostCache:
         for key, value, _ in writes:
             node = NodeName(key.rpartition("/")[2])
             if key.startswith(self._keys.nodes):
-                exists[node] = value is not None
                 decode_into(self._nodes, node, value, Node)
+                exists[node] = value is not None and not (node in self._nodes and self._nodes[node].runs_cilium)
+                if not exists[node]:
+                    self._nodes.pop(node, None)
                 self.mismatched.discard(node)
                 if node in self._nodes and self._nodes[node].has_host_firewall != self.is_enabled:
                     self.mismatched.add(node)

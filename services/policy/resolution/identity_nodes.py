@@ -11,7 +11,7 @@ from services.policy.resolution.endpoint_slots import EndpointSlots
 
 
 class IdentityNodes:
-    """Numbers of endpoints by identity and node."""
+    """Numbers of endpoints by identity and node. Cilium's pods do not count: no agent has them."""
 
     def __init__(self) -> None:
         self._shared: dict[Identity, Identity] = {}
@@ -80,7 +80,7 @@ class IdentityNodes:
     def apply_event(self, event: EndpointEvent) -> bool:
         """Apply an endpoint's change. Return True if its node has no endpoints left."""
         node, identity = NodeName(sys.intern(event.key.node)), None
-        if event.row is not None:
+        if event.row is not None and not event.row.is_on_cilium:
             identity = self._shared.setdefault(event.row.identity, event.row.identity)
             nodes = self._counts.setdefault(identity, {})
             if node not in nodes:

@@ -55,6 +55,7 @@ OPTIONAL_PERMISSION: Final = re.compile(
     r"|\.policy\.secret-|\.secrets\.changed$|/policy-secrets/|/secrets-version$"
     r"|\.hosts\b|\.host-(firewall|offer|report|version)\b|/host-policy/"
     r"|\.egress(-nodes)?\b"
+    r"|\.cilium-endpoint\.|kubernetes\b.*\.request\.(ipam\.register|identity\.(publish|withdraw))\."
     r"|\.mesh-probe$|\.ipam\.cordon$| \$SRV\."
     r"|\.watch-[a-z]+$|\.docker-(state|subnets)$|\.ipam\.subnet\."
     r"|\.gateway(s|workloads|status)\b|\.gateway-await$|/objects/|loadbalancer\b.*\.request\.\*\.status$"

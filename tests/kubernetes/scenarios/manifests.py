@@ -13,6 +13,9 @@ SERVICE_PORT: Final = 80
 VERSIONS: Final = {
     "Deployment": "apps/v1",
     "StatefulSet": "apps/v1",
+    "DaemonSet": "apps/v1",
+    "PodDisruptionBudget": "policy/v1",
+    "CiliumL2AnnouncementPolicy": "cilium.io/v2alpha1",
     "CronJob": "batch/v1",
     "Job": "batch/v1",
     "NetworkPolicy": "networking.k8s.io/v1",

@@ -23,6 +23,7 @@
 {{- if eq (toString .Values.policyDenyResponse) "icmp" }}
   {{- $_ := set $own "policy_deny_response" "icmp" }}
 {{- end }}
+{{- if .Values.besideCilium }}{{ $_ := set $own "kubernetes.beside_cilium" true }}{{ end }}
 {{- if (.Values.egressGateway).enabled }}{{ $_ := set $own "egress_gateway" true }}{{ end }}
 {{- if (.Values.hostFirewall).enabled }}
   {{- $ports := .Values.ports }}
@@ -101,8 +102,9 @@
 {{/* Spec fields shared by the pods that run on every node. The cleanup also covers nodes with etcd but no agent. */}}
 {{- define "cilia.nodePod" -}}
 {{- $given := ternary .Values.agent dict (not .Values.cleanup) -}}
+{{- $moved := ternary (dict "cilia.io/network" "cilia") dict (and (not (empty .Values.besideCilium)) (not .Values.cleanup)) -}}
 {{ include "cilia.pod" . }}
-{{ include "cilia.nodeSelector" $given.nodeSelector }}
+{{ include "cilia.nodeSelector" (merge $moved ($given.nodeSelector | default dict)) }}
 {{- with $given.affinity }}
 affinity: {{ toJson . }}
 {{- end }}

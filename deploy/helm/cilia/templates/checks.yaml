@@ -15,6 +15,24 @@
 {{- if and (((.Values.prometheus).tls).mtls).enabled (not .Values.prometheus.tls.enabled) }}
   {{- fail "prometheus.tls.mtls.enabled needs prometheus.tls.enabled" }}
 {{- end }}
+{{- if .Values.besideCilium }}
+  {{- range list "encryption" "egressGateway" "hostFirewall" "gatewayAPI" "ingressController" }}
+    {{- if eq (toString (get $.Values . | default dict).enabled) "true" }}
+      {{- fail (printf "%s.enabled cannot be combined with besideCilium, because Cilium's nodes would not take part; turn it on after the migration" .) }}
+    {{- end }}
+  {{- end }}
+  {{- if (.Values.services.mesh).enabled }}
+    {{- fail "services.mesh.enabled cannot be combined with besideCilium; turn it on after the migration" }}
+  {{- end }}
+{{- else if not .Values.cleanup }}
+  {{- if dig "spec" "template" "spec" "nodeSelector" "cilia.io/network" "" (lookup "apps/v1" "DaemonSet" .Release.Namespace "cilia-agent") }}
+    {{- range (lookup "apps/v1" "DaemonSet" "" "").items }}
+      {{- if and (eq (dig "metadata" "labels" "k8s-app" "" .) "cilium") (dig "status" "desiredNumberScheduled" 0 .) }}
+        {{- fail "besideCilium must stay true while Cilium runs on a node; 'cilia migrate' shows the next step" }}
+      {{- end }}
+    {{- end }}
+  {{- end }}
+{{- end }}
 {{- include "cilia.checkEncryption" (.Values.encryption | default dict) }}
 {{- /*
 admission.yaml enforces the following rules under every tool. Helm also checks them for a pinned installation,

@@ -27,6 +27,11 @@ rules:
     resourceNames: {{ toJson $kinds.definitions }}
     verbs: [get, update]
   - {apiGroups: [apiextensions.k8s.io], resources: [customresourcedefinitions], resourceNames: {{ toJson $kinds.optionalDefinitions }}, verbs: [get]}
+  {{- if .Values.besideCilium }}
+  - {apiGroups: [cilium.io], resources: [ciliumendpoints], verbs: [list, watch, create, update, delete]}
+  - {apiGroups: [cilium.io], resources: [ciliumidentities], verbs: [list, watch, create]}
+  - {apiGroups: [cilium.io], resources: [ciliumnodes], verbs: [list, watch, patch]}
+  {{- end }}
   {{- if (.Values.unmanagedPods).restart }}
   - {apiGroups: [""], resources: [pods], verbs: [get]}
   - {apiGroups: [""], resources: [pods/eviction], verbs: [create]}

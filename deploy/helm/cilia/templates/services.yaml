@@ -22,6 +22,7 @@
   "hubble" (dict "api.listen" (printf "0.0.0.0:%d" (int .Values.ports.hubble)) "api.tls" "/tls")
 }}
 {{- $_ := set $special.kubernetes "helm_release" (printf "%s/%s" .Release.Namespace .Release.Name) }}
+{{- if .Values.besideCilium }}{{ $_ := set $special.kubernetes "beside_cilium" true }}{{ end }}
 {{- if .Values.networkPolicy }}
 {{- $_ := set $special.kubernetes "protected_ports" (include "cilia.protectedPorts" . | fromJsonArray) }}
 {{- end }}

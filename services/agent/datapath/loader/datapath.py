@@ -185,6 +185,7 @@ def _policy_variables(config: Config) -> dict[str, int]:
     rate = config.policy_deny_response_limit if config.policy_deny_response is DenyResponse.ICMP else 0
     variables = {"deny_response_rate": rate, "has_host_firewall": config.host_firewall}
     variables["has_egress_gateway"] = config.egress_gateway
+    variables["has_cilium_nodes"] = config.kubernetes.beside_cilium
     variables["filters_frontends"] = config.host_firewall and config.host_firewall_frontends
     return {name: value for name, value in variables.items() if value}  # object_file may lack them
 

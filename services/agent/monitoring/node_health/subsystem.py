@@ -45,9 +45,10 @@ class HealthSubsystem(Subsystem):
         self.prober = Prober(config, self.peers, sender or ProbeSockets(config.health, endpoint), tell)
 
     def feed(self, upserts: Mapping[NodeName, Node], removes: Iterable[NodeName]) -> None:
-        """Apply changes of the nodes table."""
+        """Apply changes of the nodes table. A node that runs Cilium would answer no probe."""
         if self._is_on:
-            self.peers.feed(upserts, removes, asyncio.get_running_loop().time())
+            agents = {name: row for name, row in upserts.items() if not row.runs_cilium}
+            self.peers.feed(agents, (*removes, *(upserts.keys() - agents.keys())), asyncio.get_running_loop().time())
             self.prober.peers_changed()
 
     def summarize(self) -> NodeHealth | None:

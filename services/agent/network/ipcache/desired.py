@@ -153,7 +153,7 @@ class Ipcache:
             if new is not None:
                 self._nodes[name] = new
             self._update_node_addresses(name, self._host_locations(old), self._host_locations(new))
-            if (old and old.ipv4) != (new and new.ipv4):
+            if (old and (old.ipv4, old.runs_cilium)) != (new and (new.ipv4, new.runs_cilium)):
                 moved.add(name)
             blocks = set(self._blocks.feed(name, old, new))
             for block in tuple(blocks):
@@ -336,7 +336,7 @@ class Ipcache:
         home = self._nodes.get(key.node) if key is not None else None
         if key is None or home is None:
             return None
-        return Location(key.identity, self._tunnel_to(home), 0, owner_number(key.node, key.id))
+        return Location(key.identity, self._tunnel_to(home), _flags_of(home), owner_number(key.node, key.id))
 
     def _block_entry(self, prefix: Prefix) -> Location | None:
         """Return the entry for a remote node's block, or for a prefix inside it that needs one.
@@ -354,7 +354,8 @@ class Ipcache:
             return None
         if holder in self.kept.closed:
             return CLOSED
-        return Location(Reserved.POD, self._tunnel_to(self._nodes[holder]), owner=number)
+        home = self._nodes[holder]
+        return Location(Reserved.POD, self._tunnel_to(home), _flags_of(home), number)
 
     def _remote_cluster_entry(self, prefix: Prefix) -> Location | None:
         if not self._foreign.places or self._blocks.around(prefix):
@@ -393,8 +394,12 @@ def _locate_addresses(row: Node, is_own: bool, tunnels: bool) -> Mapping[int, Lo
         return dict.fromkeys(_addresses(row), Location(Reserved.HOST))
     tunnel, routed = (_tunnel_number(row.ipv4), IpcacheFlag.ROUTED) if tunnels else (0, 0)
     met_by = (*_underlay_addresses(row), *map(ip_to_int, row.addresses))
-    underlay = dict.fromkeys(met_by, Location(Reserved.REMOTE_NODE, tunnel, routed))
-    return underlay | dict.fromkeys(_gateways(row), Location(Reserved.REMOTE_NODE, tunnel))
+    underlay = dict.fromkeys(met_by, Location(Reserved.REMOTE_NODE, tunnel, routed | _flags_of(row)))
+    return underlay | dict.fromkeys(_gateways(row), Location(Reserved.REMOTE_NODE, tunnel, _flags_of(row)))
+
+
+def _flags_of(row: Node) -> int:
+    return IpcacheFlag.CILIUM if row.runs_cilium else 0
 
 
 def _addresses(row: Node | None) -> tuple[int, ...]:
@@ -408,6 +413,8 @@ def _underlay_addresses(row: Node) -> tuple[int, ...]:
 
 def _gateways(row: Node) -> tuple[int, ...]:
     """Return ``row.gateways`` as numbers, without parsing the blocks again."""
+    if row.runs_cilium:
+        return tuple(map(ip_to_int, row.cilium_routers))
     return tuple({is_ipv4(block.address): block.address + 1 for block in reversed(blocks_of(row))}.values())
 
 

@@ -7,7 +7,7 @@ are not synced, because they protect BPF maps, which a crash of the machine also
 import asyncio
 import logging
 import random
-from collections.abc import Callable, Mapping, Sized
+from collections.abc import Callable, Iterable, Mapping, Set, Sized
 from contextlib import suppress
 from pathlib import Path
 from typing import Final, TypeVar
@@ -23,7 +23,7 @@ from cilia.contracts.ids import REVISIONS, NodeName, history_of
 from cilia.contracts.messages import Empty
 from cilia.contracts.policies import POLICY_NAMES, NamePolicies
 from cilia.contracts.recovery import AskRecovery, Checkpoint, ListSources, NodeRecovery, Sources
-from cilia.contracts.tables import ONE_SHARD
+from cilia.contracts.tables import ONE_SHARD, Node
 from cilia.errors import Refused, Unavailable
 from cilia.files.disk import read_or_set_aside, replace_file
 from cilia.process.lifecycle import Loop
@@ -63,6 +63,8 @@ class RecoverySubsystem(Subsystem):
         self._directory, self._node, self._bus, self._published = directory, node, node.bus, published
         self._bus.checkpoint = self._offered = _read(directory / CHECKPOINT_FILE, Checkpoint)
         self._known = _read(directory / SOURCES_FILE, _SavedState)
+        self._on_cilium: set[NodeName] = set()
+        """Nodes without an agent, for which no recovery must wait."""
         self._shares_names = False
         """The nodes' names are the table's strings, not copies that were read from the file."""
         self._unsaved, self._unverified = Wakeup(), Wakeup()
@@ -135,13 +137,16 @@ class RecoverySubsystem(Subsystem):
             self._urgent.set()
             self._unsaved.set()
 
-    def _feed_nodes(self, *_: object) -> None:
+    def _feed_nodes(self, upserts: Mapping[NodeName, Node], removes: Iterable[NodeName]) -> None:
+        self._on_cilium.difference_update(upserts, removes)
+        self._on_cilium.update(name for name, row in upserts.items() if row.runs_cilium)
         tables, known = self._node.tables, self._known.nodes
-        rows = tables.nodes.rows(ONE_SHARD)
         if tables.node_feed.has_more:
             return
-        if rows.keys() != known:
-            self._known = replace(self._known, nodes=frozenset(rows), nodes_revision=tables.nodes.sequence(ONE_SHARD))
+        rows = tables.nodes.rows(ONE_SHARD)
+        names: Set[NodeName] = rows.keys() - self._on_cilium if self._on_cilium else rows.keys()
+        if names != known:
+            self._known = replace(self._known, nodes=frozenset(names), nodes_revision=tables.nodes.sequence(ONE_SHARD))
             self._urgent.set()
             self._unsaved.set()
         elif not self._shares_names:

@@ -48,7 +48,7 @@ class EntryNodes:
         """Apply changes of the nodes table."""
         for name in (*removes, *upserts):
             row, new = upserts.get(name), None
-            if row is not None and name != self._node and self._is_selected(row):
+            if row is not None and name != self._node and not row.runs_cilium and self._is_selected(row):
                 new = parse_packed(row.ipv4) + parse_packed(row.ipv6 or "::")
             if (old := self._nodes.get(name)) == new:
                 continue

@@ -15,7 +15,7 @@ import msgspec
 from msgspec import Struct
 
 from cilia.contracts.agent import CreateEndpoint
-from cilia.contracts.labels import NAME_OF_NAMESPACE, NAMESPACE_LABELS, Label, is_platform_key
+from cilia.contracts.labels import NAME_OF_NAMESPACE, NAMESPACE_LABELS, Label, is_platform_key, security_labels
 from cilia.net.netns import netns_cookie
 from services.agent.api.validation import check_endpoint
 from services.agent.errors import InterfaceTaken
@@ -27,7 +27,6 @@ from services.agent.pods.cni.image import read_image_annotations
 from services.agent.pods.cni.request import without_nulls
 from services.agent.pods.cni.resolver import set_resolver
 from services.agent.pods.endpoint.lifecycle import EndpointLifecycle
-from services.agent.pods.endpoint.stages import security_labels
 from services.agent.pods.endpoint.store import Endpoints, Pod
 
 log = logging.getLogger(__name__)

@@ -309,9 +309,9 @@ class TrafficHolds:
             self._previous.remove(pod.addresses)
 
     def _store(self, endpoint: EndpointId, hold: _Hold) -> None:
-        """Write a hold to the map, without the nodes that have left the cluster."""
+        """Write a hold to the map, without the nodes that have left the cluster or run Cilium."""
         rows = self._rows
-        hold.nodes = set(filter(rows.__contains__, hold.nodes)) - {self._node}
+        hold.nodes = {each for each in hold.nodes if each in rows and not rows[each].runs_cilium} - {self._node}
         held = [block for node in hold.nodes for block in self._blocks_of(rows[node])]
         if self._wait_for_host:
             held += (each for node in hold.nodes - hold.open_hosts for each in self._addresses_of(rows[node]))

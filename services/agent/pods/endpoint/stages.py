@@ -20,7 +20,7 @@ from msgspec.structs import replace
 from cilia.contracts.agent import CreateEndpoint, EndpointState, LabelEndpoint
 from cilia.contracts.gateway_labels import GATEWAY_NAME_KEY, replica_labels
 from cilia.contracts.ids import EndpointId
-from cilia.contracts.labels import DEFAULT_SOURCE, SERVICE_ACCOUNT, Label, parse_labels, split_workload, workload
+from cilia.contracts.labels import parse_labels, security_labels, split_workload
 from cilia.contracts.networks import has_isolation, network_labels
 from cilia.errors import Unavailable
 from services.agent.errors import EndpointConflict, NameTaken
@@ -76,20 +76,6 @@ def state_of(pod: Pod, *, in_force: bool) -> EndpointState:
     if not pod.identity:
         return EndpointState.WAITING_FOR_IDENTITY
     return EndpointState.READY if in_force and not pod.is_blocked else EndpointState.WAITING_FOR_POLICY
-
-
-def security_labels(
-    namespace: str, labels: Mapping[str, str], namespace_labels: Mapping[str, str], service_account: str = ""
-) -> tuple[str, ...]:
-    """Return the security labels of a pod, sorted.
-
-    Raises:
-        BadLabel: A label is invalid.
-    """
-    account = {Label(DEFAULT_SOURCE, SERVICE_ACCOUNT, service_account)} if service_account else set()
-    found = tuple(sorted(map(str, workload(namespace, labels, namespace_labels) | account)))
-    parse_labels(found)
-    return found
 
 
 def replica_security_labels(

@@ -12,12 +12,12 @@ from msgspec.structs import asdict, replace
 
 from cilia.contracts.agent import CreateEndpoint
 from cilia.contracts.ids import NamedPort
-from cilia.contracts.labels import NAME_OF_NAMESPACE, is_platform_key
+from cilia.contracts.labels import NAME_OF_NAMESPACE, is_platform_key, security_labels
 from cilia.contracts.labels import node as node_labels
 from cilia.contracts.services import ZONE_LABEL
 from cilia.contracts.workloads import Machine, Workload
 from services.agent.config import Config
-from services.agent.pods.endpoint.stages import CreateReplica, replica_security_labels, security_labels
+from services.agent.pods.endpoint.stages import CreateReplica, replica_security_labels
 
 
 class NodeInfo(NamedTuple):
@@ -77,15 +77,17 @@ def node_info_of(machine: Machine, config: Config) -> NodeInfo:
     labels |= dict(label.partition("=")[::2] for label in config.labels)
     texts = tuple(f"{key}={value}" for key, value in sorted(labels.items()))
     node_labels(texts)
-    assigned = _blocks(machine, config.versions) if config.kubernetes.pod_cidrs else ()
+    assigned: tuple[str, ...] = ()
+    if config.kubernetes.beside_cilium:
+        assigned = _blocks(machine.cilium_cidrs, config.versions, " in its CiliumNode; let it run Cilium first")
+    elif config.kubernetes.pod_cidrs:
+        assigned = _blocks(machine.pod_cidrs, config.versions, "; kube-controller-manager needs --allocate-node-cidrs")
     return NodeInfo(texts, labels.get(ZONE_LABEL, ""), assigned)
 
 
-def _blocks(machine: Machine, versions: tuple[int, ...]) -> tuple[str, ...]:
-    blocks: dict[int, str] = {block.version: str(block) for block in map(ip_network, machine.pod_cidrs)}
+def _blocks(cidrs: tuple[str, ...], versions: tuple[int, ...], advice: str) -> tuple[str, ...]:
+    blocks: dict[int, str] = {block.version: str(block) for block in map(ip_network, cidrs)}
     for version in versions:
         if version not in blocks:
-            raise ValueError(
-                f"the Node has no IPv{version} podCIDR; kube-controller-manager needs --allocate-node-cidrs"
-            )
+            raise ValueError(f"the Node has no IPv{version} podCIDR{advice}")
     return tuple(blocks[version] for version in versions)

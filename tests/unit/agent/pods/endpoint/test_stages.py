@@ -5,6 +5,7 @@ from msgspec.structs import replace
 
 from cilia.contracts.agent import EndpointState
 from cilia.contracts.ids import EndpointId
+from cilia.contracts.labels import security_labels
 from cilia.errors import Unavailable
 from services.agent.errors import NameTaken
 from services.agent.network.node.pool import Addresses
@@ -15,7 +16,6 @@ from services.agent.pods.endpoint.stages import (
     desired_link,
     new_pod,
     pending_step,
-    security_labels,
     state_of,
 )
 from tests.unit.agent.pods.endpoint.node import request

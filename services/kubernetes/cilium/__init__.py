@@ -1,0 +1,1 @@
+"""Joins Cilia's nodes with those that still run Cilium (docs/internals/beside-cilium.md)."""
