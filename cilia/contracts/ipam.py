@@ -191,6 +191,10 @@ class LabelNode(Message, frozen=True):
     """Revision that wrote the stored labels; 0 if there are none. With any other value the request
     fails with ``conflict``, so that a late request cannot undo a newer one.
     """
+    external_ips: tuple[str, ...] = ()
+    """The Node's addresses of the type ``ExternalIP``, for node IPAM."""
+    is_departing: bool = False
+    """The Node is being deleted, so node IPAM must not use it."""
 
 
 class PoolUsage(Message, frozen=True):

@@ -24,7 +24,8 @@ async def store_labels(etcd: Etcd, keys: Keys, request: LabelNode) -> Revision:
     if request.labels is None:
         value, condition, change = None, absent(row), delete(key)
     else:
-        value = msgspec.json.encode(NodeLabels(request.labels), order="deterministic")
+        labels = NodeLabels(request.labels, request.external_ips, request.is_departing)
+        value = msgspec.json.encode(labels, order="deterministic")
         condition, change = present(row), put(key, value)
     outcome = await etcd.txn(Txn((is_current, condition), (change,), (get(key), get(row))))
     if outcome.succeeded or outcome.value(key) == value:

@@ -12,6 +12,7 @@ from typing import NoReturn
 from cilia.contracts.bgp import KUBERNETES_BGP_PASSWORDS
 from cilia.contracts.keys import Keys
 from cilia.contracts.migration import KUBERNETES_CILIUM_ENDPOINT
+from cilia.contracts.services import NodeIpam
 from cilia.diagnostics.metrics import Metrics
 from cilia.process.epochs import per_epoch
 from cilia.process.lifecycle import Loop, run_service
@@ -104,14 +105,15 @@ def _build_subsystems(
     *,
     imports: Imports,
 ) -> tuple[dict[str, Loop], dict[str, LeaderTask], Restarter, BesideCilium | None]:
-    """Build the subsystems. Return every replica's loops, the leader's work, and those that warn."""
+    """Build the subsystems. Return each replica's loops, the leader's work, and those that warn."""
     bus, keys, nodes = resources.bus, Keys(config.cluster), watches.watch(NODES, read_node)
     known = watches.watch(CILIUM_NODES, read_cilium_node) if config.beside_cilium else None
     workloads = Workloads(bus, watches, nodes, metrics, replica_namespace=config.gateways.namespace, cilium_nodes=known)
     members = Nodes(bus, nodes, retaint=config.retaint, beside_cilium=config.beside_cilium)
+    has_node_ipam = config.node_ipam is not NodeIpam.DISABLED
     passes: list[LeaderTask] = [
         imports.wait_for_sync,
-        partial(wait_for_labels, keys, nodes),
+        partial(wait_for_labels, keys, nodes, has_node_ipam=has_node_ipam),
         partial(secrets.wait_for_sync, keys),
     ]
     following: dict[str, Loop] = {"rows": workloads.sync_rows, **members.loops()}
@@ -123,7 +125,7 @@ def _build_subsystems(
         "workloads": imports.after_policy_import(workloads.publish),
         "nodes": members.reconcile,
         "cordons": partial(send_cordons, nodes, members.members, is_enabled=config.follow_cordons),
-        "node labels": partial(members.send_labels, keys),
+        "node labels": partial(members.send_labels, keys, has_node_ipam=has_node_ipam),
         "lost nodes": partial(report_lost_nodes, resources.mirror.barrier, keys, nodes),
         "recovery": partial(report_import, resources.mirror.barrier, watches.degraded_reason, passes),
     }

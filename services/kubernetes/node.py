@@ -12,6 +12,7 @@ class LabelledMetadata(Metadata, frozen=True):
     """Metadata with labels."""
 
     labels: dict[str, str] = msgspec.field(default_factory=dict)
+    deletion_timestamp: str | None = None
 
 
 class NodeSpec(Part, frozen=True):
@@ -30,10 +31,18 @@ class NodeCondition(Part, frozen=True):
     status: str = ""
 
 
+class NodeAddress(Part, frozen=True):
+    """Address of a node."""
+
+    type: str = ""
+    address: str = ""
+
+
 class NodeStatus(Part, frozen=True):
     """Status of a node."""
 
     conditions: tuple[NodeCondition, ...] = ()
+    addresses: tuple[NodeAddress, ...] = ()
 
 
 class Node(Part, frozen=True):

@@ -1,5 +1,7 @@
 """Sends each Kubernetes Node's labels to the ipam component, for use by node selectors.
 
+With node IPAM, it also sends the Node's external addresses, and whether the Node is being deleted.
+
 The leader compares the Nodes with etcd instead of remembering what it sent. A new leader therefore
 resends nothing, and labels that were deleted with a node return when the node registers again.
 """
@@ -25,9 +27,10 @@ from services.kubernetes.workqueue import WorkQueue
 WORKERS: Final = 8
 POLL_SECONDS: Final = 0.5
 MAX_BACKOFF_SECONDS: Final = 10.0
+AUTOSCALER_TAINT: Final = "ToBeDeletedByClusterAutoscaler"
 
 
-async def wait_for_labels(keys: Keys, nodes: Reflector[Node], term: Term) -> None:
+async def wait_for_labels(keys: Keys, nodes: Reflector[Node], term: Term, *, has_node_ipam: bool = False) -> None:
     """Wait until etcd has had the current labels of each registered Node."""
     await nodes.complete.wait()
     pending = {node_name(key): key for key in nodes.objects}
@@ -36,7 +39,8 @@ async def wait_for_labels(keys: Keys, nodes: Reflector[Node], term: Term) -> Non
         stored = {each.key: each.value for each in (await term.etcd.range(keys.node_labels))[0]}
         for name, key in list(pending.items()):
             node = nodes.objects.get(key)
-            if not node or keys.node(name) not in registered or stored.get(keys.node_labels + name) == _encode(node):
+            wanted = node and _encode(describe_node(node, has_node_ipam=has_node_ipam))
+            if not node or keys.node(name) not in registered or stored.get(keys.node_labels + name) == wanted:
                 del pending[name]
         if not pending:
             return
@@ -50,14 +54,26 @@ def _is_in_kubernetes(record: Record) -> bool:
         return False
 
 
-def _encode(node: Node) -> bytes:
-    return msgspec.json.encode(NodeLabels(node.metadata.labels), order="deterministic")
+def describe_node(node: Node, *, has_node_ipam: bool) -> NodeLabels:
+    """Return the record to store. An ipam component from before node IPAM stores only labels."""
+    if not has_node_ipam:
+        return NodeLabels(node.metadata.labels)
+    external = tuple(each.address for each in node.status.addresses if each.type == "ExternalIP")
+    is_tainted = any(each.get("key") == AUTOSCALER_TAINT for each in node.spec.taints)
+    return NodeLabels(node.metadata.labels, external, is_tainted or bool(node.metadata.deletion_timestamp))
+
+
+def _encode(labels: NodeLabels) -> bytes:
+    return msgspec.json.encode(labels, order="deterministic")
 
 
 class LabelSender:
     """Keeps the stored labels equal to those of the Nodes, for one leadership term."""
 
-    def __init__(self, term: Term, keys: Keys, nodes: Store[Node], members: Store[tables.Node]) -> None:
+    def __init__(
+        self, term: Term, keys: Keys, nodes: Store[Node], members: Store[tables.Node], *, has_node_ipam: bool = False
+    ) -> None:
+        self._has_node_ipam = has_node_ipam
         self._term, self._keys, self._nodes, self._members = term, keys, nodes, members
         self._stored: Store[Record] = Store()
         self._loaded = asyncio.Event()
@@ -98,11 +114,14 @@ class LabelSender:
             if stored and await self._term.etcd.get(self._keys.node(NodeName(name))) is None:
                 await self._send(name, None, stored)
         elif node := self._nodes.objects.get(member.in_kubernetes):
-            wanted = _encode(node)
-            if stored is None or stored.value != wanted:
-                await self._send(name, node.metadata.labels, stored)
+            wanted = describe_node(node, has_node_ipam=self._has_node_ipam)
+            if stored is None or stored.value != _encode(wanted):
+                await self._send(name, wanted, stored)
         return True
 
-    async def _send(self, name: str, labels: dict[str, str] | None, stored: Record | None) -> None:
+    async def _send(self, name: str, wanted: NodeLabels | None, stored: Record | None) -> None:
         bus, based_on = self._term.bus, Revision(stored.mod_revision if stored else 0)
-        await bus.call(IPAM_LABEL, LabelNode(NodeName(name), labels, based_on))
+        request = LabelNode(NodeName(name), None, based_on)
+        if wanted is not None:
+            request = LabelNode(NodeName(name), wanted.labels, based_on, wanted.external_ips, wanted.is_departing)
+        await bus.call(IPAM_LABEL, request)

@@ -72,11 +72,11 @@ class Nodes:
         ):
             await queue.run(WORKERS)
 
-    async def send_labels(self, keys: Keys, term: Term) -> None:
+    async def send_labels(self, keys: Keys, term: Term, *, has_node_ipam: bool = False) -> None:
         """Send the labels of the Nodes to ipam until cancelled."""
         for each in (self._nodes, self.members):
             await each.complete.wait()
-        await LabelSender(term, keys, self._nodes, self.members).run()
+        await LabelSender(term, keys, self._nodes, self.members, has_node_ipam=has_node_ipam).run()
 
     async def _reconcile_node(self, term: Term, name: str) -> bool:
         if (member := self.members.objects.get(name)) is None:
