@@ -123,9 +123,9 @@ def test_first_node_moves(cluster, application, report):
 
 
 def test_changed_label_applies_on_both_networks(cluster, application):
-    guests = application.start(*(pod(f"guest-{node.name}", node.name, app="guest") for node in cluster.nodes[:2]))
+    guests = application.start(*(pod(f"guest-{node.name}", node.name, app="visitor") for node in cluster.nodes[:2]))
     servers = running(application, "web")
-    for label, check in (("client", reaches), ("guest", is_kept_from)):
+    for label, check in (("guest", reaches), ("visitor", is_kept_from)):
         application.kubectl("label", "pods", *(each.name for each in guests), f"app={label}", "--overwrite")
         block_until(lambda check=check: all(check(guest, server) for guest in guests for server in servers))
     application.kubectl("delete", "pods", *(each.name for each in guests))
