@@ -86,8 +86,8 @@ class Config(ReplicaConfig, frozen=True, kw_only=True):
     responding.
     """
     beside_cilium: bool = False
-    """Some nodes still run Cilium. Exchange nodes and pods with it, and leave it the CRDs, the status
-    of all objects, and the allocation of LoadBalancer addresses.
+    """Some nodes still run Cilium. Exchange nodes and pods with it, and leave it the CRDs, the
+    status of all objects, and the allocation of LoadBalancer addresses.
     """
     exports: bool = False
     """Write CiliumEndpoints, CiliumIdentities and CiliumNodes to the API server."""

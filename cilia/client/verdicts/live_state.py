@@ -58,7 +58,7 @@ async def find_audited(
     """
     groups: dict[tuple[tuple[str, ...], str], list[Endpoint]] = {}
     for labels, row in sorted(pods, key=lambda each: each[1].node):
-        if not cluster_of(row.node):
+        if not (cluster_of(row.node) or row.is_on_cilium):
             groups.setdefault((labels, workload_of(f"{row.namespace}/{row.name}", row.owner)), []).append(row)
     audited: dict[NodeName, set[EndpointId]] = {}
     for limit in (1, None):

@@ -25,7 +25,7 @@ CHECK_SECONDS: Final = 300.0
 
 
 async def register(api: Writer, definition: Definition, *, beside_cilium: bool = False) -> None:
-    """Create or upgrade a definition. One that is current, or that Cilium still uses, is left alone.
+    """Create or upgrade a definition. It is left alone if it is current, or Cilium still uses it.
 
     Raises:
         Unavailable: The server refused, or the definition changed meanwhile.

@@ -5,7 +5,7 @@ therefore omitted and reported, whereas ``cilia service apply`` would reject the
 """
 
 import json
-from collections.abc import Collection, Iterator, Mapping
+from collections.abc import Collection, Iterable, Iterator, Mapping
 from typing import Final
 
 import msgspec
@@ -22,7 +22,15 @@ from cilia.policy.language.objects import write_json
 from cilia.policy.language.warnings import describe_unused_annotations
 from services.kubernetes.api.objects import Part
 from services.kubernetes.api.resources import SERVICES
-from services.kubernetes.imports.objects import Balancer, FullMetadata, ImportedObject, Rank, Status, write_document
+from services.kubernetes.imports.objects import (
+    Balancer,
+    FullMetadata,
+    ImportedObject,
+    Ingress,
+    Rank,
+    Status,
+    write_document,
+)
 
 HEADLESS: Final = "service.kubernetes.io/headless"
 """The label of a headless Service's slices. Like kube-proxy, Cilia balances no Service with it."""
@@ -98,7 +106,7 @@ def read_service(
     Args:
         defaults: Annotations that it gets if it is reachable from outside and lacks them.
         has_gateways: Keep ``appProtocol``, which only gateways use.
-        beside_cilium: Cilium still allocates the LoadBalancer addresses.
+        beside_cilium: Cilium allocates the LoadBalancer addresses, so Cilia takes only those.
         node_ipam: Decides whether a LoadBalancer without a class gets the addresses of nodes.
     """
     found = _SERVICE_DECODER.decode(text)
@@ -118,9 +126,10 @@ def read_service(
     spec = _with_external_ips(spec, () if is_headless else tuple(filter(spec.has_family, spec.external_ips)))
     ingress = tuple(each for each in found.status.load_balancer.ingress if each.ip and spec.has_family(each.ip))
     foreign = _third_party_class(found) if is_balancer else None
-    if is_balancer and beside_cilium:
-        foreign = foreign or DEFAULT_CLASS
-    is_on_nodes = is_balancer and not foreign and spec.load_balancer_class == NODE_CLASS
+    is_on_nodes = is_balancer and spec.load_balancer_class == NODE_CLASS
+    if beside_cilium and is_balancer and not (foreign or is_on_nodes):
+        about, spec = _requesting(about, ingress), replace(spec, load_balancer_ip=None)
+        foreign = None if ingress else WITHHELD_CLASS
     if foreign or is_on_nodes or not is_balancer:
         spec = replace(spec, load_balancer_class=NODE_CLASS if is_on_nodes else foreign, load_balancer_ip=None)
     heeded = _effective_annotations(is_balancer=is_balancer, is_foreign=bool(foreign), is_on_nodes=is_on_nodes)
@@ -163,6 +172,12 @@ def reduce_service(document: str) -> str:
         spec = replace(spec, load_balancer_class=WITHHELD_CLASS, load_balancer_ip=None, load_balancer_source_ranges=())
         status = {"loadBalancer": Balancer()}
     return write_document(SERVICES, found.metadata, found.metadata.labels, {}, spec=spec, status=status)
+
+
+def _requesting(about: FullMetadata, ingress: Iterable[Ingress]) -> FullMetadata:
+    """Return metadata that requests exactly the addresses of a Service's status."""
+    others = {key: value for key, value in about.annotations.items() if key != names.OLD_IPAM_NAMES[names.IPS]}
+    return replace(about, annotations=others | {names.IPS: ",".join(each.ip for each in ingress)})
 
 
 def _with_external_ips(spec: _Spec, addresses: tuple[str, ...]) -> _Spec:
