@@ -147,7 +147,6 @@ _DECLARED = [
         _V2,
         is_namespaced=True,
         status=_READY,
-        migration_note="pods with hostNetwork are not used as its backends",
     ),
     Kind("CiliumEgressGatewayPolicy", _LB, "balancing.egress:FORMAT", ("cegp",), _V2, status=_READY, edition=3),
     _for_gateways("GatewayClass", "classes:GATEWAY_CLASS", _gateway_api("v1beta1"), "gc"),

@@ -14,6 +14,10 @@ from cilia.contracts.tables import Readers, Row, Table
 
 Pairs = tuple[tuple[str, str], ...]
 """Labels as (key, value), sorted."""
+ROUTER_ANNOTATION: Final = "config.cilium.io/disable-source-ip-verification"
+"""Annotation with which a pod asks to send with addresses from outside the cluster."""
+DELEGATION_ANNOTATION: Final = "config.cilium.io/delegate-source-ip-verification"
+"""Annotation with which a namespace lets its pods use :data:`ROUTER_ANNOTATION`."""
 
 
 class WorkloadKey(Row, frozen=True):
@@ -25,7 +29,7 @@ class WorkloadKey(Row, frozen=True):
 
 
 class Workload(Row, frozen=True):
-    """A Kubernetes pod that is bound to a node and needs a network. Writer: kubernetes."""
+    """A Kubernetes pod that is bound to a node. Writer: kubernetes."""
 
     uid: str
     """The ``K8S_POD_UID`` that the runtime gets. A static pod's differs from its mirror pod's."""
@@ -44,6 +48,10 @@ class Workload(Row, frozen=True):
     """ID of the gateway whose replica the pod is."""
     gateway_namespace_labels: Pairs = ()
     """Labels of that gateway's namespace. An older agent sees an ordinary pod without them."""
+    host_addresses: tuple[str, ...] = ()
+    """The addresses of a pod with ``hostNetwork``, which has no endpoint; empty for other pods."""
+    is_router: bool = False
+    """The pod has turned off source address verification, and its namespace allows that."""
 
 
 class Machine(Row, frozen=True):

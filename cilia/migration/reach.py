@@ -1,17 +1,15 @@
-"""Finds the ipBlocks and redirects that match other pods or nodes than they do in Cilium."""
+"""Finds the ipBlocks that match other pods or nodes than they do in Cilium."""
 
 from collections.abc import Iterator, Mapping, Sequence
 from ipaddress import ip_network
 from typing import Any, Final
 
 from cilia.balancing import parse as balancing
-from cilia.contracts.label_selectors import LabelSelector
 from cilia.contracts.migration import MigrationFinding, Support
 from cilia.contracts.pod_pools import PodPoolSpec
-from cilia.contracts.redirects import RedirectSpec
 from cilia.migration.fields import source_of, subject_of
 from cilia.migration.parsed import parse_valid
-from cilia.migration.workloads import Workloads, configured_pools, node_addresses
+from cilia.migration.workloads import configured_pools, node_addresses
 from cilia.policy.engine.rules import Block, Prefix, Rule, Spec, within
 from cilia.policy.engine.selectors import tests_only_cluster
 from cilia.policy.language import parse as policies
@@ -20,11 +18,9 @@ from cilia.policy.language.documents import Field
 _USUAL_POD_NETWORK: Final = "10.244.0.0/16"
 
 
-def check_reach(
-    objects: Sequence[Field], values: Mapping[str, Any], workloads: Workloads
-) -> Iterator[MigrationFinding]:
+def check_reach(objects: Sequence[Field], values: Mapping[str, Any]) -> Iterator[MigrationFinding]:
     """Yield a finding for each such object."""
-    for at, detail in (*_check_blocks(objects, values), *_check_redirects(objects, workloads)):
+    for at, detail in _check_blocks(objects, values):
         yield MigrationFinding(Support.UNSUPPORTED, subject_of(at), detail, source_of(at))
 
 
@@ -51,13 +47,3 @@ def _allows_all_pods(spec: Spec, rule: Rule) -> bool:
     """Return True if a spec allows every pod on the ports of a rule anyway."""
     others = (each for each in spec.rules if each.egress == rule.egress and each.ports in (None, rule.ports))
     return any(each.peers is None or any(map(tests_only_cluster, each.peers)) for each in others)
-
-
-def _check_redirects(objects: Sequence[Field], workloads: Workloads) -> Iterator[tuple[Field, str]]:
-    for at, parsed in parse_valid(objects, (RedirectSpec.kind,), balancing.parse_object):
-        if isinstance(spec := parsed.spec, RedirectSpec):
-            selector = LabelSelector.parse(spec.selector) if spec.selector else LabelSelector()
-            for pod in (each for each in workloads.pods if each.uses_host_network and each.namespace == spec.namespace):
-                if selector.selects(f"k8s:{key}={value}" for key, value in pod.labels.items()):
-                    yield at, f"it sends no traffic to {pod.name}, which uses hostNetwork"
-                    break

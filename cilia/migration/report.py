@@ -53,7 +53,8 @@ def _check_all(objects: Sequence[Field], values: Mapping[str, Any]) -> list[Migr
     """Check objects alone and together. A joint finding replaces an object's "unchanged"."""
     workloads = Workloads(objects, values)
     joint = [
-        each for check in (check_admission, check_gateways, check_reach) for each in check(objects, values, workloads)
+        *(each for check in (check_admission, check_gateways) for each in check(objects, values, workloads)),
+        *check_reach(objects, values),
     ]
     subjects = {each.subject for each in joint}
     return joint + [

@@ -120,7 +120,7 @@ class Exports:
     def _desired_endpoint(self, key: str) -> Body | None:
         pod = self._pods.objects.get(key)
         row = self._endpoints.objects.get(f"{pod.node}/{key}") if pod else None
-        if pod is None or row is None:
+        if pod is None or row is None or pod.host_addresses:
             return None
         identity, member = self._identities.objects.get(str(row.identity)), self._members.objects.get(row.node)
         if identity is None or member is None:

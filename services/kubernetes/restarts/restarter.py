@@ -87,7 +87,7 @@ class Restarter:
         pending = names - self._settled
         by_node = defaultdict[NodeName, dict[str, Pod]](dict)
         for key, pod in self._pods.objects.items() if pending else ():
-            if pod.node in pending:
+            if pod.node in pending and not pod.host_addresses:
                 by_node[pod.node][key] = pod
             if self._replaced and pod.is_ready and pod.uid not in self._replaced.get(_workload(key, pod), ()):
                 self._replaced.pop(_workload(key, pod), None)

@@ -5,6 +5,7 @@ less often, for example when the pod's readiness or labels change. The pods of o
 one copy of their labels in memory.
 """
 
+import logging
 import sys
 from functools import lru_cache
 from typing import Final, TypeVar
@@ -17,18 +18,27 @@ from cilia.contracts.ids import NamedPort, NodeName
 from cilia.contracts.labels import is_platform_key
 from cilia.contracts.names import node_name
 from cilia.contracts.pod_pools import ANNOTATIONS, NO_CHOICE, PoolChoice
-from cilia.contracts.workloads import Pairs
+from cilia.contracts.workloads import DELEGATION_ANNOTATION, ROUTER_ANNOTATION, Pairs
 from services.kubernetes.annotations import warn_of_annotations
 from services.kubernetes.api.objects import Part
 from services.kubernetes.workloads.owners import OwnerReference, owner_of
 
+log = logging.getLogger(__name__)
+
 T = TypeVar("T")
 
 TERMINAL_PHASES: Final = ("Succeeded", "Failed")
+_TRUE: Final = ("true", "True", "TRUE", "t", "T", "1")
+_FALSE: Final = ("false", "False", "FALSE", "f", "F", "0")
+"""With ``_TRUE``, the texts that Go's ``ParseBool``, and so Cilium, accepts."""
+_READ: Final = {
+    "Pod": (*ANNOTATIONS, GATEWAY_ANNOTATION, ROUTER_ANNOTATION),
+    "Namespace": (*ANNOTATIONS, GATEWAY_ANNOTATION, DELEGATION_ANNOTATION),
+}
 
 
 class Pod(Struct, frozen=True, gc=False):
-    """A pod that is bound to a node and does not use the host network."""
+    """A pod that is bound to a node."""
 
     node: NodeName
     uid: str
@@ -42,13 +52,18 @@ class Pod(Struct, frozen=True, gc=False):
     owner: str = ""
     claimed_gateway: str = ""
     """The gateway that its annotation names. Any user can set that annotation."""
+    host_addresses: tuple[str, ...] = ()
+    """The addresses of a pod with ``hostNetwork``; empty for other pods."""
+    asks_to_route: bool = False
+    """Its annotation turns off source address verification. Any user can set that annotation."""
 
 
 class Namespace(Struct, frozen=True, gc=False):
-    """The labels of a namespace, and the address pools that its annotations name."""
+    """The labels of a namespace, and the settings in its annotations."""
 
     labels: Pairs
     pools: PoolChoice = NO_CHOICE
+    allows_routers: bool = False
 
 
 class _Metadata(Part, frozen=True):
@@ -84,8 +99,13 @@ class _Condition(Part, frozen=True):
     status: str = ""
 
 
+class _PodIp(Part, frozen=True):
+    ip: str = ""
+
+
 class _Status(Part, frozen=True):
     phase: str = ""
+    pod_ips: tuple[_PodIp, ...] | None = msgspec.field(default=None, name="podIPs")
     conditions: tuple[_Condition, ...] | None = None
 
 
@@ -106,14 +126,17 @@ _NAMESPACE_DECODER: Final = msgspec.json.Decoder(_Namespace)
 
 
 def read_pod(text: Raw) -> Pod | None:
-    """Extract a pod's relevant fields. Return None for an unscheduled, ended or host-network pod.
+    """Extract a pod's relevant fields. Return None for an unscheduled or ended pod.
+
+    A pod with ``hostNetwork`` is also None until it has addresses.
 
     Labels with keys that are reserved for the platform are dropped, so that a pod cannot forge
     them.
     """
     found = _POD_DECODER.decode(text)
     metadata, spec = found.metadata, found.spec
-    if not spec.node_name or spec.host_network or found.status.phase in TERMINAL_PHASES:
+    on_host = tuple(filter(None, (each.ip for each in found.status.pod_ips or ()))) if spec.host_network else ()
+    if not spec.node_name or (spec.host_network and not on_host) or found.status.phase in TERMINAL_PHASES:
         return None
     labels = sorted(pair for pair in (metadata.labels or {}).items() if not is_platform_key(pair[0]))
     return Pod(
@@ -127,20 +150,33 @@ def read_pod(text: Raw) -> Pod | None:
         is_ready=_READY in (found.status.conditions or ()) and not metadata.deletion_timestamp,
         owner=_intern(owner_of(metadata.name, metadata.owner_references or (), metadata.labels or {})),
         claimed_gateway=(metadata.annotations or {}).get(GATEWAY_ANNOTATION, ""),
+        host_addresses=_intern(on_host),
+        asks_to_route=not on_host and _read_switch("Pod", metadata, ROUTER_ANNOTATION),
     )
 
 
 def read_namespace(text: Raw) -> Namespace:
-    """Extract a namespace's labels and address pools."""
+    """Extract a namespace's labels and settings."""
     metadata = _NAMESPACE_DECODER.decode(text).metadata
-    return Namespace(tuple(sorted((metadata.labels or {}).items())), _read_pools("Namespace", metadata))
+    allows_routers = _read_switch("Namespace", metadata, DELEGATION_ANNOTATION)
+    return Namespace(tuple(sorted((metadata.labels or {}).items())), _read_pools("Namespace", metadata), allows_routers)
+
+
+def _read_switch(kind: str, metadata: _Metadata, key: str) -> bool:
+    """Read a boolean annotation. An invalid value counts as false."""
+    value = (metadata.annotations or {}).get(key, "false")
+    if value not in _TRUE + _FALSE:
+        log.warning(
+            "ignoring the annotation %s of %s %s: %r is neither true nor false", key, kind, metadata.name, value
+        )
+    return value in _TRUE
 
 
 def _read_pools(kind: str, metadata: _Metadata) -> PoolChoice:
     """Read the annotations that choose address pools, and warn about Cilium's other annotations."""
     if not metadata.annotations:
         return NO_CHOICE
-    warn_of_annotations(kind, (key for key in metadata.annotations if key not in (*ANNOTATIONS, GATEWAY_ANNOTATION)))
+    warn_of_annotations(kind, (key for key in metadata.annotations if key not in _READ[kind]))
     return _intern(PoolChoice.read(metadata.annotations))
 
 

@@ -3,6 +3,7 @@
 It also finds the records that must be rebuilt when a Kubernetes object changes.
 """
 
+import logging
 import sys
 from collections.abc import Iterable, Mapping
 from itertools import chain
@@ -10,8 +11,10 @@ from itertools import chain
 from msgspec.structs import replace
 
 from cilia.contracts.gateway_labels import is_gateway_id
-from cilia.contracts.workloads import Workload, WorkloadKey
+from cilia.contracts.workloads import DELEGATION_ANNOTATION, Workload, WorkloadKey
 from services.kubernetes.workloads.pods import Namespace, Pod
+
+log = logging.getLogger(__name__)
 
 
 class Rows:
@@ -50,7 +53,13 @@ class Rows:
         rows: dict[WorkloadKey, Workload | None] = {} if previous is None else {previous: None}
         if found is not None:
             key = members[name] = WorkloadKey(found.node, sys.intern(namespace), name)
-            rows[key] = _row_of(found, self._namespaces.get(namespace))
+            row = rows[key] = _row_of(found, self._namespaces.get(namespace))
+            if row and found.asks_to_route and not row.is_router:
+                log.warning(
+                    "pod %s keeps source address verification, because its namespace lacks the annotation %s=true",
+                    pod,
+                    DELEGATION_ANNOTATION,
+                )
             if namespace == self._replica_namespace and is_gateway_id(found.claimed_gateway):
                 served = self._replicas[pod] = found.claimed_gateway.partition("/")[0]
                 rows[key] = _as_replica(rows[key], found.claimed_gateway, self._namespaces.get(served))
@@ -87,4 +96,6 @@ def _row_of(pod: Pod, namespace: Namespace | None) -> Workload | None:
         pools,
         pod.is_ready,
         pod.owner,
+        host_addresses=pod.host_addresses,
+        is_router=pod.asks_to_route and namespace.allows_routers,
     )

@@ -6,6 +6,7 @@ from contextlib import ExitStack, closing
 from itertools import product, starmap
 
 import pytest
+from msgspec.structs import replace
 
 from cilia.contracts.pod_pools import PoolChoice
 from cilia.contracts.services import SERVICES
@@ -116,6 +117,32 @@ async def test_node_local_dns_cache_with_redirect_policy_is_replaced_without_que
     await site.restart("node1", settings, wait=False)  # nothing publishes the pods' readiness now
     assert (await asyncio.to_thread(Services(site.cluster).wait)).complete
     assert (servers(targets, *clients), servers(targets, new)) == ({"new"}, real)
+
+
+async def test_redirect_policy_sends_pods_to_a_ready_host_network_pod_also_after_a_restart(
+    site: Site, backends: Backends, targets: list[Target]
+) -> None:
+    real, host = {"shop/web", site.cluster.external_host().name}, site.cluster.host("node1")
+    cache = Workload("cache", (("app", "cache"),), host_addresses=host.addresses)
+    backends.serve(host, CACHE_PORT)
+    async with site.publishing():
+        site.tell_pod("node1", "cache", cache)
+        site.tell_pod("node1", "other", replace(cache, labels=(), is_ready=True))
+        await site.restart("node1", OWN_POOLS)
+        client = await site.pod("node1", "client")
+        assert servers(targets, client) == real
+        site.tell_pod("node1", "cache", replace(cache, is_ready=True))
+        await wait_until(lambda: servers(targets, client) == {host.name})
+        assert {ask(client, each).source for each in targets} == set(client.addresses)
+        assert servers(targets, host) == real  # the backend itself must reach the real address
+        traced = await asyncio.to_thread(cilia, site, "service trace --from shop/client --to shop/web:tcp")
+        assert f"{host.ipv4}:{CACHE_PORT}" in traced
+    await site.restart("node1", OWN_POOLS, wait=False)  # nothing publishes the pods now
+    assert (await asyncio.to_thread(Services(site.cluster).wait)).complete
+    assert (servers(targets, client), servers(targets, host)) == ({host.name}, real)
+    site.tell_pod("node1", "cache", None)
+    async with site.publishing():
+        await wait_until(lambda: servers(targets, client) == real)
 
 
 async def test_local_redirect_policy_works_without_kubernetes_and_shows_in_cli(

@@ -73,7 +73,7 @@ async def scene(api):
 
 async def test_only_old_unmanaged_pod_that_a_controller_replaces_is_evicted(scene, api):
     await scene.add(
-        old("host", spec={"hostNetwork": True}),
+        old("host", spec={"hostNetwork": True}, status={"podIPs": [{"ip": "192.0.2.1"}]}),
         old("static", metadata=owned_by("Node")),
         old("bare", metadata={"ownerReferences": None}),
         old("job", spec={"restartPolicy": "Never"}),

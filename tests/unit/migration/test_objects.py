@@ -48,7 +48,7 @@ CASES = [
         [manifest("CiliumPodIPPool", "{ipv4: {cidrs: [10.244.0.0/20], maskSize: 24}}", "cilium.io/v2alpha1")],
     ),
     ("already redirected", [REDIRECT, REDIRECT.replace("name: a", "name: b")]),
-    ("uses hostNetwork", [REDIRECT, POD % "true"]),
+    ("", [REDIRECT, POD % "true"]),
     ("opens the hostPort", [REDIRECT, POD % "false"]),
     ("allows pods in 10.244.0.0/16", [egress("{ipBlock: {cidr: 0.0.0.0/0}}")]),
     ("", [egress("{ipBlock: {cidr: 0.0.0.0/0, except: [10.0.0.0/8]}}")]),

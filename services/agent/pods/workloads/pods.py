@@ -34,6 +34,11 @@ class KubernetesPods:
             return row.is_ready
         return False if self._table.complete else None
 
+    def on_host_network(self) -> dict[WorkloadKey, Workload] | None:
+        """Return the rows of the pods with ``hostNetwork``; None until the table has arrived."""
+        rows = {key: row for key, row in self._table.rows(self._node).items() if row.host_addresses}
+        return rows if rows or self._table.complete else None
+
     async def describe(self, request: CreateEndpoint) -> CreateEndpoint:
         """Wait for a pod's labels and ports, and add them to its endpoint request.
 

@@ -3,8 +3,10 @@ without Kubernetes.
 """
 
 import time
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Mapping
 from typing import Final
+
+from msgspec.structs import replace
 
 from cilia.abi.codec import U32
 from cilia.abi.enums import BackendFlag
@@ -15,7 +17,8 @@ from cilia.contracts.ids import EndpointId
 from cilia.contracts.labels import split_workload
 from cilia.contracts.redirects import Redirect
 from cilia.contracts.services import Backend, BackendState, Service
-from services.agent.base.address import parse_packed
+from cilia.contracts.workloads import Workload, WorkloadKey
+from services.agent.base.address import ip_text, parse_packed, unpack_ip
 from services.agent.lb.balancer.directory import LocalRedirect, ServiceView
 from services.agent.lb.balancer.entries import BACKENDS, NO_ENTRIES, split_by_map, split_pairs
 from services.agent.lb.balancer.subsystem import BalancerSubsystem
@@ -32,10 +35,16 @@ class Redirects(Subsystem):
     Attributes:
         is_ready: Returns whether a Kubernetes pod is ready and not terminating. If that is not
             known yet (None), the pod keeps the state that the previous agent gave it.
+        on_host_network: Returns the node's Kubernetes pods with ``hostNetwork``. If they are not
+            known yet (None), those that the previous agent made backends stay.
+        socket_addresses: The client addresses of the node's sockets (bpf/lib/socket/translate.h).
     """
 
     def __init__(self, node: str, balancer: BalancerSubsystem, endpoints: Endpoints) -> None:
         self.is_ready: Callable[[Pod], bool | None] = lambda _: True
+        self.on_host_network: Callable[[], Mapping[WorkloadKey, Workload] | None] = dict
+        self.socket_addresses: tuple[str, ...] = ()
+        self._own: frozenset[int] = frozenset()
         self._node, self._directory, self._maps = node, balancer.directory, balancer.maps
         self._wake = balancer.reconciler.wake
         self._pods: dict[EndpointId, Pod] = {}
@@ -48,6 +57,11 @@ class Redirects(Subsystem):
         endpoints.changing.subscribe(self._on_pod_change)
         for pod in endpoints:
             self._on_pod_change(None, pod)
+
+    def set_addresses(self, own: frozenset[int]) -> None:
+        """Set the node's addresses, as 128-bit integers."""
+        self._own = own
+        self.refresh()
 
     def refresh(self, namespace: str = "") -> None:
         """Reprogram the Services whose local backends changed, in one namespace or in all."""
@@ -86,7 +100,28 @@ class Redirects(Subsystem):
     def _find(self, service: Service) -> tuple[LocalRedirect, ...]:
         if not service.redirects:
             return ()
-        return tuple(LocalRedirect(each, dict(self._backends(service, each))) for each in service.redirects)
+        return tuple(
+            LocalRedirect(each, self._host_backends(service, each) | dict(self._backends(service, each)))
+            for each in service.redirects
+        )
+
+    def _host_backends(self, service: Service, policy: Redirect) -> dict[str, Backend]:
+        """Return the backends with ``hostNetwork``. Of several pods, a ready one counts."""
+        unready = Backend(service.generation, BackendState.UNREADY, node=self._node)
+        ready, rows = replace(unready, state=BackendState.ACTIVE), self.on_host_network()
+        found: dict[str, Backend] = {}
+        if rows is None:
+            ports = {(each.target, each.protocol) for each in policy.ports}
+            kept = {
+                unpack_ip(each.address) for each in self._programmed(service) if (each.port, each.protocol) in ports
+            }
+            found = dict.fromkeys(map(ip_text, kept & self._own), ready)
+        for key, row in sorted((rows or {}).items(), key=lambda each: (each[1].is_ready, each[0].name)):
+            if key.namespace == policy.namespace and selects(policy.selector, dict(row.labels)):
+                found |= dict.fromkeys(row.host_addresses, replace(ready if row.is_ready else unready, pod=key.name))
+        if found and policy.skips_backends:  # the pod's addresses may be other ones of the node
+            return dict.fromkeys(self.socket_addresses, unready) | found
+        return found
 
     def _backends(self, service: Service, policy: Redirect) -> Iterator[tuple[str, Backend]]:
         for pod in self._pods.values():
@@ -101,8 +136,11 @@ class Redirects(Subsystem):
 
     def _was_ready(self, service: Service, pod: Pod) -> bool:
         addresses = {parse_packed(address) for address in pod.addresses if address}
+        return any(each.address in addresses for each in self._programmed(service))
+
+    def _programmed(self, service: Service) -> Iterator[BackendEntry]:
+        """Yield the backends to which the kernel redirects a Service's new flows."""
         backends = split_by_map(self._maps.held.get(service.id, NO_ENTRIES))[BACKENDS]
-        return any(
-            U32.unpack(flags) & BackendFlag.IN_REDIRECT_SET and BackendEntry.unpack(key).address in addresses
-            for key, flags in split_pairs(backends, BACKENDS).items()
-        )
+        for key, flags in split_pairs(backends, BACKENDS).items():
+            if U32.unpack(flags) & BackendFlag.IN_REDIRECT_SET:
+                yield BackendEntry.unpack(key)

@@ -49,6 +49,9 @@ class WorkloadSubsystem(Subsystem):
         self._machine = LocalKubernetesNode(config, node.registration, balancer.set_zone)
         self._redirects = redirects
         self._redirects.is_ready = self.pods.is_ready
+        self._redirects.on_host_network = self.pods.on_host_network
+        self._redirects.socket_addresses = tuple(filter(None, (config.ipv4, config.ipv6)))
+        host.follow(redirects.set_addresses)
         ports = HostPorts(config.node, endpoints.endpoints, balancer.set_local_service)
         host.follow(ports.set_addresses)
 

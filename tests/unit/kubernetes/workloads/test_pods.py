@@ -7,9 +7,11 @@ import pytest
 
 from cilia.contracts.names import is_label, node_name
 from cilia.contracts.principals import read_principal
+from cilia.contracts.workloads import DELEGATION_ANNOTATION, ROUTER_ANNOTATION
 from laboratory.kubernetes.fake_api.objects import pod
 from laboratory.kubernetes.fake_api.patches import merge
-from services.kubernetes.workloads.pods import Pod, read_pod
+from services.kubernetes.workloads.pods import Pod, read_namespace, read_pod
+from services.kubernetes.workloads.rows import Rows
 
 
 def read(**patch: Any) -> Pod | None:
@@ -32,6 +34,39 @@ def test_pod_import_ignores_status_updates_forged_labels_and_pending_deletion() 
     }
     metadata = {"labels": forged, "resourceVersion": "9", "deletionTimestamp": "2026-01-01T00:00:00Z"}
     assert read(metadata=metadata, status={"phase": "Running"}) == read()
+
+
+def test_host_network_pod_has_its_addresses_and_other_pods_have_none() -> None:
+    status = {"podIPs": [{"ip": "192.0.2.1"}, {"ip": "2001:db8::1"}]}
+    on_host, other = read(spec={"hostNetwork": True}, status=status), read(status=status)
+    assert on_host
+    assert other
+    assert (on_host.host_addresses, other.host_addresses) == (("192.0.2.1", "2001:db8::1"), ())
+
+
+@pytest.mark.parametrize(
+    ("of_pod", "of_namespace", "is_router", "warning"),
+    [
+        ({ROUTER_ANNOTATION: "true"}, {DELEGATION_ANNOTATION: "1"}, True, ""),
+        ({ROUTER_ANNOTATION: "false"}, {DELEGATION_ANNOTATION: "true"}, False, ""),
+        ({}, {DELEGATION_ANNOTATION: "true", ROUTER_ANNOTATION: "true"}, False, "has no effect"),
+        ({ROUTER_ANNOTATION: "true", DELEGATION_ANNOTATION: "true"}, {}, False, "its namespace lacks"),
+        ({ROUTER_ANNOTATION: "true"}, {DELEGATION_ANNOTATION: "yes"}, False, "'yes' is neither true nor false"),
+    ],
+)
+def test_pod_is_a_router_only_if_it_asks_and_its_namespace_delegates(
+    caplog: pytest.LogCaptureFixture,
+    of_pod: dict[str, str],
+    of_namespace: dict[str, str],
+    is_router: bool,
+    warning: str,
+) -> None:
+    found = read(metadata={"annotations": of_pod})
+    assert found
+    namespace = read_namespace(msgspec.Raw(msgspec.json.encode({"metadata": {"annotations": of_namespace}})))
+    (row,) = Rows({"shop/web": found}, {"shop": namespace}).update_pod("shop/web").values()
+    assert row
+    assert (row.is_router, warning in caplog.text, bool(caplog.text)) == (is_router, True, bool(warning))
 
 
 def test_static_pod_uses_kubelet_assigned_uid() -> None:
