@@ -35,6 +35,7 @@
 #include "lib/pipeline/nodeport.h"
 #include "lib/pipeline/policy.h"
 #include "lib/pipeline/proxy.h"
+#include "lib/pipeline/router.h"
 #include "lib/pipeline/service.h"
 #include "lib/pipeline/stage.h"
 #include "lib/policy/forwarded.h"
@@ -110,6 +111,8 @@ int from_pod(struct __sk_buff *ctx)
 	run_stage(ctx, state, &next, STAGE_SERVICE, stage_service);
 	run_stage(ctx, state, &next, STAGE_CONNTRACK, stage_conntrack); /* the backend entry */
 	run_stage(ctx, state, &next, STAGE_POLICY, stage_policy);
+	if (next == STAGE_STORE && unlikely(is_behind_router(&state->decision.source)))
+		next = stage_router(ctx, state);
 	if (has_egress_gateway)
 		run_stage(ctx, state, &next, STAGE_STORE, stage_egress);
 	run_stage(ctx, state, &next, STAGE_STORE, stage_store);

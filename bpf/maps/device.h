@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: (GPL-2.0-only OR BSD-2-Clause) */
-/* The node's network devices by index, except those of pods.
+/* The node's network devices by index, except those of ordinary pods.
  *
  * Writer: the agent. It adds a device after it has attached the programs, so a device that is not
  * in this map may have none. Readers: from_pod, for each packet that it routes, and the programs at
@@ -18,6 +18,9 @@ enum device_role {
 	/* A bridge for the host's other containers or virtual machines. It has the same programs,
 	 * but flows from pods to its own network use the host's stack and are not masqueraded. */
 	DEVICE_BRIDGE = 3,
+	/* The link of a router pod (lib/lookup/router.h). The entry is that pod's permission, and
+	 * has its addresses. */
+	DEVICE_ROUTER = 4,
 };
 
 enum l3_kind {

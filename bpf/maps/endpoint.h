@@ -20,6 +20,7 @@ enum endpoint_flag {
 	ENDPOINT_AUDIT = 1,  /* audit mode: denied packets are reported and forwarded */
 	ENDPOINT_QUEUED = 2, /* rate-limited: packets to it pass the qdisc of its veth's host end */
 	ENDPOINT_PROXY_ARP = 4, /* its ARP requests are answered for every address */
+	/* 8 is reserved for LOCATION_ROUTER. */
 	/* Not 0: from_pod has replaced `mac`, and the bits say in which second. */
 	ENDPOINT_MAC_LEARNT = 0xf0,
 };

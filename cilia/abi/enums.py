@@ -74,6 +74,7 @@ class DeviceRole(IntEnum):
     IGNORED = 1
     UPLINK = 2
     BRIDGE = 3
+    ROUTER = 4
 
 
 class DnsKind(IntEnum):

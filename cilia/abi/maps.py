@@ -72,6 +72,7 @@ NAT_TURNS: Final = MapLayout("cilia_nat_turns", MapKind.HASH, structs.NAT_TURN, 
 NAT_USAGE: Final = MapLayout("cilia_nat_usage", MapKind.ARRAY, codec.U32, structs.NAT_USAGE, 65536)
 NON_MASQUERADE: Final = MapLayout("cilia_non_masquerade", MapKind.LPM_TRIE, structs.IPCACHE_KEY, codec.U32, 512000, 0x1)
 NUMBERING: Final = MapLayout("cilia_numbering", MapKind.ARRAY, codec.U32, structs.NUMBERING, 1, 0x400)
+POD_POOLS: Final = MapLayout("cilia_pod_pools", MapKind.LPM_TRIE, structs.IPCACHE_KEY, codec.U32, 65536, 0x1)
 POLICY: Final = MapLayout("cilia_policy", MapKind.HASH, structs.POLICY_KEY, structs.POLICY_ENTRY, 262144, 0x1)
 POLICY_EPOCH: Final = MapLayout("cilia_policy_epoch", MapKind.ARRAY, codec.U32, codec.U32, 1, 0x400)
 POLICY_SLOTS: Final = MapLayout("cilia_policy_slots", MapKind.ARRAY, codec.U32, structs.POLICY_SLOT, 4096, 0x400)

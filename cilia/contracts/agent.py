@@ -278,6 +278,8 @@ class LocalEndpoint(Message, frozen=True):
     """Connections that its egress policy denies fail at once."""
     ignored_labels: tuple[str, ...] = ()
     """Those of ``labels`` that are not part of the identity, so that no policy selects by them."""
+    is_router: bool = False
+    """Source address verification is off: it may send with addresses from outside the cluster."""
 
 
 class LocalEndpoints(Message, frozen=True):

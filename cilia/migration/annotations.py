@@ -9,6 +9,7 @@ from typing import Final
 
 from cilia.balancing.annotations import SERVICE_KEYS
 from cilia.contracts.migration import Support
+from cilia.contracts.workloads import DELEGATION_ANNOTATION, ROUTER_ANNOTATION
 from cilia.migration.fields import mapping_at, text_at, walk
 from cilia.policy.language.documents import Field
 from cilia.policy.language.shared_kinds import NAMESPACE_ANNOTATION
@@ -34,6 +35,10 @@ def check_annotations(document: Field) -> Iterator[Result]:
                 yield Support.DIFFERENT, f"the annotation {key} sets a token bucket when the pod is created", at
             elif key in POOL_ANNOTATIONS:
                 yield Support.DIFFERENT, f"the annotation {key} always applies, and needs ipam.mode: pools", at
+            elif key == ROUTER_ANNOTATION:
+                yield Support.DIFFERENT, f"the annotation {key} allows no address of a pod, node or Service", at
+            elif key == DELEGATION_ANNOTATION:
+                yield Support.UNCHANGED, f"the annotation {key} works on a Namespace", at
             elif key in SERVICE_KEYS and may_have_services:
                 yield Support.UNCHANGED, f"the annotation {key} works on a Service; its value is not checked", at
             elif key == NAMESPACE_ANNOTATION:

@@ -73,7 +73,7 @@ __noinline int send_along_route(struct __sk_buff *ctx, const struct route *route
 		return -DROP_INVALID_PACKET;
 	if (has_device(route) && route->role == DEVICE_UNKNOWN && masquerades)
 		return -DROP_UNKNOWN_DEVICE;
-	if (!has_device(route) || route->role < DEVICE_UPLINK)
+	if (!has_device(route) || route->role < DEVICE_UPLINK || route->role == DEVICE_ROUTER)
 		return deliver_to_host(ctx);
 	write_gateway_mac(ethernet->h_dest); /* the redirect refuses a multicast address */
 	if (!decrement_ttl(ctx, is_ipv4(&route->destination) ? 4 : 6))

@@ -143,8 +143,9 @@ static __always_inline bool has_device(const struct route *route)
 /* Return true if a route leads to a network that Cilia leaves to the host and its firewall. */
 static __always_inline bool is_left_to_host(const struct route *route)
 {
-	return has_device(route) && (route->role == DEVICE_IGNORED ||
-				     (route->role == DEVICE_BRIDGE && route->is_on_link));
+	return has_device(route) &&
+	       (route->role == DEVICE_IGNORED || route->role == DEVICE_ROUTER ||
+		(route->role == DEVICE_BRIDGE && route->is_on_link));
 }
 
 /* Look up the route of a packet that is leaving through the current device, and replace

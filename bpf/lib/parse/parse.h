@@ -13,6 +13,7 @@
 #include "lib/base/drop_reasons.h"
 #include "lib/base/packet.h"
 #include "lib/lookup/locate.h"
+#include "lib/lookup/router.h"
 #include "lib/parse/cursor.h"
 #include "lib/parse/fragment.h"
 #include "lib/parse/icmp.h"
@@ -36,15 +37,26 @@ struct error_header {
 	__u8 icmp_type;
 };
 
+/* Return true if a router pod sends with its own address. */
+__noinline bool is_router_itself(struct __sk_buff *ctx, const struct address *source)
+{
+	const struct address *own =
+	    source ? router_address(ctx->ifindex, is_ipv4(source) ? 4 : 6) : NULL;
+
+	return own && is_same_address(own, source);
+}
+
 /* Return true if an ICMP error is addressed to the sender of the packet that it quotes. An error
- * from a pod must also quote a packet that was sent to that pod. */
-static __always_inline bool is_error_for_sender(const struct packet *quoted,
+ * from a pod must also quote a packet that was sent to that pod, unless the pod is a router. The
+ * quoted flow's entry then shows whether it leads to that router. */
+static __always_inline bool is_error_for_sender(struct __sk_buff *ctx, const struct packet *quoted,
 						const struct error_header *error)
 {
 	if (!is_same_address(&quoted->source, &error->destination))
 		return false;
 	return quoted->hook != HOOK_FROM_POD ||
-	       is_same_address(&quoted->destination, &error->source);
+	       is_same_address(&quoted->destination, &error->source) ||
+	       is_router_itself(ctx, &error->source);
 }
 
 /* Give an ICMP error the tuple of a reply to the quoted packet, so that it matches that flow. On
@@ -95,7 +107,7 @@ __noinline int parse_quoted(struct __sk_buff *ctx, struct packet *packet, __u32 
 	pull(ctx, headers, headers);
 	verdict = packet->family == 6 ? parse_ipv6(ctx, packet, &cursor, true)
 				      : parse_ipv4(ctx, packet, &cursor, true);
-	if (!verdict && !is_error_for_sender(packet, &error))
+	if (!verdict && !is_error_for_sender(ctx, packet, &error))
 		verdict = -DROP_CT_INVALID;
 	if (!verdict && packet->fragment == FRAGMENT_LATER)
 		verdict = lookup_fragment(packet, quoted_ifindex(ctx, packet), MAX_PACKET_BYTES);

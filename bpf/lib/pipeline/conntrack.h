@@ -24,6 +24,7 @@
 #include "lib/lb/pair.h"
 #include "lib/lb/translate.h"
 #include "lib/lookup/locate.h"
+#include "lib/lookup/router.h"
 #include "lib/parse/l4.h"
 #include "lib/parse/tunnel.h"
 #include "lib/pipeline/route.h"
@@ -64,7 +65,8 @@ __noinline bool is_expected_source(struct __sk_buff *ctx, const struct packet *p
 		return false;
 	if (is_egress_reply(packet))
 		return side_of(entry, from)->source_ifindex == SOURCE_EGRESS;
-	if (side_of(entry, from)->source_ifindex != source_ifindex_of(ctx, packet))
+	if ((side_of(entry, from)->source_ifindex & ~SOURCE_ROUTER) !=
+	    source_ifindex_of(ctx, packet))
 		return false;
 	if (packet->hook == HOOK_FROM_POD) /* stage_egress() must see every SYN for the world */
 		return !is_to_tunnel(packet) && !(has_egress_gateway && is_syn(packet) &&
@@ -195,6 +197,7 @@ __noinline enum stage pass_known(struct __sk_buff *ctx, struct pipeline *state,
 	packet = &state->packet;
 	from = state->ct.from;
 	describe_entry(&state->info, entry, from, &state->next_hop);
+	state->is_from_router = is_router_side(side_of(entry, from));
 	if (entry->state & CT_DENIED) {
 		entry->last_seen = coarse_now();
 		return drop_denied(ctx, state, entry);

@@ -23,6 +23,7 @@
 #include "lib/emit/reject.h"
 #include "lib/lb/translate.h"
 #include "lib/lookup/route.h"
+#include "lib/lookup/router.h"
 #include "lib/parse/fragment.h"
 #include "lib/pipeline/route.h"
 #include "lib/pipeline/stage.h"
@@ -56,12 +57,18 @@ __noinline bool exceeds_veth_mtu(struct __sk_buff *ctx, __u32 ifindex)
 	return bpf_check_mtu(ctx, ifindex, &mtu, -4, 0) == BPF_MTU_CHK_RET_FRAG_NEEDED;
 }
 
-/* Mark a packet for the tunnel if its pod called the destination itself. A proxy may have got the
- * destination from a Service. */
-__noinline int mark_if_direct(struct __sk_buff *ctx, const struct pipeline *state)
+/* Mark a packet for the tunnel if its source is behind a router, or if its pod called the
+ * destination itself. A proxy may have got the destination from a Service. */
+__noinline int mark_for_tunnel(struct __sk_buff *ctx, const struct pipeline *state)
 {
-	if (state && state->packet.hook == HOOK_FROM_POD && !state->info.is_reply &&
-	    !state->packet.translation && !state->packet.is_from_envoy && !state->is_upstream)
+	struct ethhdr *ethernet = (void *)(long)ctx->data;
+
+	if (!state || !is_in_frame(ctx, ethernet + 1))
+		return 0;
+	if (state->is_from_router)
+		write_router_mac(ethernet->h_source);
+	else if (state->packet.hook == HOOK_FROM_POD && !state->info.is_reply &&
+		 !state->packet.translation && !state->packet.is_from_envoy && !state->is_upstream)
 		mark_direct(ctx);
 	return 0;
 }
@@ -82,7 +89,7 @@ static __always_inline int send_packet(struct __sk_buff *ctx, struct pipeline *s
 	if (hop->kind == NEXT_HOP_TUNNEL) {
 		if (is_too_big(ctx, packet))
 			return -DROP_TOO_BIG;
-		mark_if_direct(ctx, state);
+		mark_for_tunnel(ctx, state);
 	}
 	if (is_egress_hop(hop) && is_too_big(ctx, packet))
 		return -DROP_TOO_BIG;

@@ -47,6 +47,7 @@
 #include "lib/policy/moves.h"
 #include "lib/policy/pod_to_node.h"
 #include "lib/policy/proxied.h"
+#include "lib/policy/routers.h"
 #include "lib/trace/drop.h"
 #include "lib/trace/event.h"
 #include "maps/conntrack.h"
@@ -65,7 +66,10 @@ static __always_inline int locate_ends(struct __sk_buff *ctx, const struct packe
 	}
 	if (!decision->destination.is_located)
 		locate_destination(packet, &decision->destination);
-	verdict = check_destination(ctx, packet, &decision->destination);
+	if (is_external_identity(decision->destination.identity) &&
+	    (packet->is_known || packet->hook == HOOK_TO_POD))
+		verdict = follow_router(ctx, packet, lookup, &decision->destination);
+	verdict = verdict ?: check_destination(ctx, packet, &decision->destination);
 	if (verdict)
 		return verdict;
 	if (is_remote_node(decision->source.identity))
@@ -87,11 +91,11 @@ static __always_inline bool collides_with_service(const struct packet *packet,
 }
 
 /* Return true if a packet continues the flow of an entry, instead of opening a new one. */
-static __always_inline bool continues_flow(const struct pipeline *state,
-					   const struct ct_entry *known)
+static __always_inline bool continues_flow(const struct pipeline *state, struct ct_entry *known)
 {
 	return !is_host_nat_entry(known) && !is_reopening(known, &state->packet, state->ct.from) &&
-	       !has_new_owner(known, state->ct.from, &state->decision);
+	       !has_new_owner(known, state->ct.from, &state->decision) &&
+	       !has_left_router(&state->decision.source, known, state->ct.from);
 }
 
 /* Return true if a flow's responder is a local pod that sends through the host's stack. Only an
@@ -132,6 +136,7 @@ static __always_inline void account_allowed(struct __sk_buff *ctx, struct pipeli
 		state->event = EVENT_TRACE;
 	side->traced = entry->last_seen; /* the verdict event counts as a trace */
 	state->next_hop = next_hop_of(side);
+	state->is_from_router = is_router_side(side);
 	state->info.next_hop = state->next_hop.kind;
 	state->is_withheld = state->info.is_reply && is_broken_flow(entry);
 }
@@ -233,10 +238,13 @@ static __always_inline int build_entry(struct __sk_buff *ctx, struct pipeline *s
 	struct decision *decision = &state->decision;
 	struct ct_entry *entry = &state->new_entry;
 	struct ct_lookup *lookup = &state->ct;
-	const struct ct_entry *known, *old;
+	const struct ct_entry *old;
+	struct ct_entry *known;
 	int verdict;
 
 	known = packet->is_known ? lookup_flow(packet, &lookup->key) : NULL;
+	if (intrudes_on_flow(packet, &decision->source, known, lookup->from))
+		return -DROP_CT_INVALID;
 	old = known && continues_flow(state, known) ? known : NULL;
 	if (collides_with_service(packet, known, old) || (old && replies_through_host(state, old)))
 		return -DROP_CT_INVALID;

@@ -19,6 +19,7 @@
 #include "lib/emit/pmtu.h"
 #include "lib/lookup/locate.h"
 #include "lib/lookup/route.h"
+#include "lib/lookup/router.h"
 #include "lib/nat/mapping.h"
 #include "lib/nodeport/flow.h"
 #include "lib/pipeline/stage.h"
@@ -52,7 +53,8 @@ static __always_inline bool is_link_local_ipv4(const struct address *address)
 /* Choose between NEXT_HOP_ROUTE and NEXT_HOP_HOST for packets to the routed end of a flow. A known
  * flow keeps the choice in its entry `old`. If the routed end opened the flow, replies use the
  * host's stack only if its packet did. If a pod opened the flow, it uses the stack only for
- * destinations that Cilia leaves to the host and its firewall. */
+ * destinations that Cilia leaves to the host and its firewall, and for sources behind a router,
+ * whose replies only the host's routes bring back. */
 __noinline int choose_routed_hop(struct __sk_buff *ctx, struct pipeline *state,
 				 const struct ct_entry *old)
 {
@@ -76,6 +78,7 @@ __noinline int choose_routed_hop(struct __sk_buff *ctx, struct pipeline *state,
 	if (!is_from_pod)
 		return packet->hook == HOOK_TO_POD ? NEXT_HOP_HOST : NEXT_HOP_ROUTE;
 	if (state->info.is_reply || is_link_local_ipv4(&packet->destination) ||
+	    is_behind_router(&state->decision.source) ||
 	    (!routes_world_in_bpf && is_external_identity(state->decision.destination.identity)))
 		return NEXT_HOP_HOST;
 	begin_route(&state->route, packet, ctx->ifindex);

@@ -80,7 +80,8 @@ struct pipeline {
 	__u8 is_upstream : 1;       /* the flow has CT_UPSTREAM */
 	__u8 is_for_proxy : 1;      /* the DNS proxy replaces the next hop */
 	__u8 is_withheld : 1;       /* a probe replaces the segment; see write_probe() */
-	__u8 event : 7;             /* enum event_kind that the forward stage emits; 0: none */
+	__u8 event : 6;             /* enum event_kind that the forward stage emits; 0: none */
+	__u8 is_from_router : 1;    /* the source is behind a router pod */
 	__u8 is_untracked : 1;      /* a RST passes without an entry; see reset_midway() */
 
 	/* Each of these members is valid after the stage in its comment has written it. */

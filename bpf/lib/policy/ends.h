@@ -19,6 +19,7 @@
 #include "lib/parse/cursor.h"
 #include "lib/parse/tunnel.h"
 #include "lib/policy/pod_to_node.h"
+#include "lib/policy/routers.h"
 #include "maps/address.h"
 #include "maps/encrypted.h"
 #include "maps/identity.h"
@@ -33,11 +34,13 @@ static __always_inline void begin_locating(const struct address *address, struct
 }
 
 /* Locate the local pod that sent a packet; returns 0 or a verdict. A pod may use only its own
- * IP and MAC addresses. */
+ * MAC address and, unless it is a router, its own IP addresses. */
 static __always_inline int locate_local_source(struct __sk_buff *ctx, const struct packet *packet,
 					       struct location *source)
 {
-	if (!locate_local(&packet->source, source) || source->ifindex != ctx->ifindex)
+	if (locate_local(&packet->source, source)
+		? source->ifindex != ctx->ifindex
+		: !locate_at_local_router(&packet->source, ctx->ifindex, source))
 		return -DROP_INVALID_SOURCE;
 	return has_mac(ctx, source->mac) ? 0 : -DROP_INVALID_MAC;
 }
@@ -65,6 +68,17 @@ static __always_inline int locate_other_source(struct __sk_buff *ctx, const stru
 									   : 0;
 }
 
+/* Locate a tunnelled packet's source again if its node does not own it, as locate_remote() has
+ * found with `verdict`. Returns true if a router sent the packet to a local pod. */
+static __always_inline bool is_from_remote_router(struct __sk_buff *ctx,
+						  const struct packet *packet,
+						  struct location *source, int verdict)
+{
+	return verdict == -DROP_UNKNOWN_SENDER && has_router_mark(ctx) &&
+	       is_local(&packet->destination) &&
+	       locate_at_remote_router(&packet->source, packet->tunnel, packet->identity, source);
+}
+
 /* Locate and check the source of a packet; returns 0 or a verdict. `source` must be all zero, or
  * the result of an earlier call for the same packet.
  *
@@ -85,7 +99,7 @@ __noinline int locate_source(struct __sk_buff *ctx, const struct packet *packet,
 			verdict = locate_remote(packet, source);
 		else
 			verdict = locate_other_source(ctx, packet, source);
-		if (verdict)
+		if (verdict && !is_from_remote_router(ctx, packet, source, verdict))
 			return verdict;
 		source->is_located = true;
 	}

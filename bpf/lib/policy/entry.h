@@ -17,6 +17,7 @@
 #include "lib/ct/next_hop.h"
 #include "lib/lb/pair.h"
 #include "lib/lookup/locate.h"
+#include "lib/lookup/router.h"
 #include "lib/policy/decision.h"
 #include "lib/policy/forwarded.h"
 #include "maps/address.h"
@@ -45,6 +46,7 @@ static __always_inline void fill_side(struct ct_side *side, const struct locatio
 				      const struct location *to, __u8 routed_hop)
 {
 	side->source_ifindex = from->tunnel ? overlay_ifindex : from->ifindex;
+	side->source_ifindex |= is_behind_router(from) * SOURCE_ROUTER;
 	set_next_hop(side, next_hop_to(to, routed_hop));
 }
 

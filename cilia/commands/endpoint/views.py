@@ -180,6 +180,7 @@ def print_endpoint(output: Output, endpoint: LocalEndpoint) -> None:
         "netns": endpoint.netns,
         "attachment": endpoint.attachment,
         "owner": endpoint.owner,
+        "source check": "off for addresses outside the cluster" if endpoint.is_router else "",
     }
     if output.is_data:
         output.data(endpoint)

@@ -237,6 +237,7 @@ class Api:
             segment=pod.segment,
             attachment=pod.attachment,
             is_blocked=pod.is_blocked,
+            is_router=pod.is_router,
             policy_problem=str(self._policy.refused.get(pod.identity, "")),
             held_for=self._holds.awaited_nodes(pod.id),
             is_held_for_all=self._holds.is_held_for_all(pod.id),

@@ -42,6 +42,10 @@ _DATAPATH: Final = (
         "bpf.policyStatsMapMax=65536",
     ),
     (
+        "SCTP is always on in Cilia, but is not masqueraded, and its Services do not serve the nodes",
+        "sctp.enabled=false",
+    ),
+    (
         "it is always on in Cilia",
         "l2announcements.enabled=true localRedirectPolicy=true localRedirectPolicies.enabled=true enableLBIPAM=true",
         "externalIPs.enabled=true hostPort.enabled=true nodePort.enabled=true nodePort.enableHealthCheck=true",

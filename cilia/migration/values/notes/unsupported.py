@@ -13,7 +13,11 @@ _POLICY: Final = (
     ("policies that turn off enableDefaultDeny no longer isolate pods", "enableNonDefaultDenyPolicies=true"),
     ("a node reaches its own pods without a rule that allows it", "allow-localhost=auto|always"),
     ("the entity host does not match other nodes", "remoteNodeIdentity=true enable-remote-node-identity=true"),
-    ("Cilia drops a pod's packets that have another source address", "daemon.enableSourceIPVerification=true"),
+    (
+        "Cilia drops a pod's packets that have another source address; for a pod that routes, set the annotation "
+        "config.cilium.io/disable-source-ip-verification and delegate it in the namespace",
+        "daemon.enableSourceIPVerification=true",
+    ),
     (
         "the Envoy of HTTP rules trusts no X-Forwarded-For",
         "envoy: xffNumTrustedHopsL7PolicyEgress=0 xffNumTrustedHopsL7PolicyIngress=0",
@@ -58,7 +62,6 @@ _SERVICES: Final = (
     ("Cilia serves exactly the Services that have no label service-proxy-name", "k8s.serviceProxyName"),
     ("NodePorts are open on all uplinks; restrict these with the agent's setting uplinks", "nodePort.addresses"),
     ("masquerading avoids only the ports 30000 to 32767", "nodePort.range=30000,32767"),
-    ("SCTP works in policies, but is neither balanced nor masqueraded", "sctp.enabled=false"),
 )
 _NETWORK: Final = (
     ("Cilia has no filter for VLAN tags, so all VLANs reach the node", "bpf.vlanBypass=0|[0]|['0']"),

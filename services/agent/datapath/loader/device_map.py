@@ -20,7 +20,7 @@ def updating_devices(objects: LoadedObject, devices: Mapping[int, Device]) -> It
     be routed to the device before its programs are there, so it gets its role only afterwards.
     """
     with objects.map(maps.DEVICES) as table:
-        found = dict(table.items())
+        found = {index: each for index, each in table.items() if each.role != DeviceRole.ROUTER}  # those are pods'
         table.update_many(
             (index, device._replace(role=DeviceRole.UNKNOWN))
             for index, device in devices.items()

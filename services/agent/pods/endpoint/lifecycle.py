@@ -224,6 +224,16 @@ class EndpointLifecycle:
                     self._parts.renew_flows(address)
             return pod
 
+    async def set_router(self, endpoint: EndpointId, *, is_router: bool) -> None:
+        """Let a pod send with addresses from outside the cluster, or stop that at once."""
+        if pod := self._parts.endpoints.get(endpoint):
+            async with self._locks.hold(pod.key):
+                if (pod := self._parts.endpoints.get(endpoint)) and not pod.disconnecting:
+                    pod = replace(pod, is_router=is_router)
+                    if pod.identity:  # first, so that a failure leaves a difference to retry
+                        self.add_to_maps(pod)
+                    self.save_record(pod)
+
     async def record_interface(self, endpoint: EndpointId, name: str) -> None:
         """Store the name that Docker gave to a pod's device, so that a recreated link keeps it."""
         if pod := self._parts.endpoints.get(endpoint):

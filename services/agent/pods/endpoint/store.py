@@ -71,6 +71,8 @@ class Pod(Struct, frozen=True, kw_only=True):
     """The pod is a gateway's replica that must get no new connections."""
     ignored_labels: tuple[str, ...] = ()
     """Those of ``labels`` that are not part of the identity."""
+    is_router: bool = False
+    """The pod may send with addresses from outside the cluster."""
 
     @property
     def dns_names(self) -> tuple[str, ...]:

@@ -5,6 +5,7 @@ cluster.
 import random
 from collections.abc import Collection, Iterable
 from contextlib import ExitStack
+from functools import partial
 from pathlib import Path
 from typing import Self
 
@@ -27,6 +28,7 @@ from services.agent.pods.endpoint.lifecycle import EndpointLifecycle
 from services.agent.pods.endpoint.link_watch import LinkWatch
 from services.agent.pods.endpoint.maps import EndpointMap
 from services.agent.pods.endpoint.parts import LifecycleDeps, WorkerLinks
+from services.agent.pods.endpoint.pool_map import write_pools
 from services.agent.pods.endpoint.previous_owners import OWNERS_FILE, PreviousOwners
 from services.agent.pods.endpoint.publication import EndpointPublisher
 from services.agent.pods.endpoint.records import PodRecords
@@ -104,6 +106,7 @@ class EndpointSubsystem(Subsystem):
             opened.callback(links.close)
             table = EndpointMap(kernel.objects, ipcache.revisions)
             opened.callback(table.close)
+            node.pools_changed.subscribe(partial(write_pools, kernel.objects, ipcache.revisions.invalidate_verdicts))
             rows = EndpointPublisher(node.bus, config.node, with_names=config.names.enabled)
             holds = TrafficHolds(
                 node.bus,

@@ -1,4 +1,4 @@
-"""Keeps each endpoint's labels and owning workload in sync with its Kubernetes pod.
+"""Keeps each endpoint's labels, owner and source verification in sync with its Kubernetes pod.
 
 All pods are compared at startup, to find changes made while the agent was down. An up-to-date pod
 costs one comparison. An endpoint is left unchanged if the agent has no Kubernetes data for its pod.
@@ -92,6 +92,8 @@ class LabelReconciler:
             return ""
         try:
             async with asyncio.timeout(CHANGE_SECONDS):
+                if row.is_router != pod.is_router:
+                    await self._lifecycle.set_router(endpoint, is_router=row.is_router)
                 try:
                     labels = labels_of(pod.namespace, row)
                 except BadLabel as error:  # with its old labels, the pod would escape policy

@@ -11,6 +11,7 @@ import pytest
 from msgspec.structs import replace
 
 from cilia.abi import maps
+from cilia.concurrency.notify import Signal
 from cilia.contracts.agent import EndpointReference
 from cilia.contracts.ids import Identity, NodeName, Revision
 from cilia.diagnostics.metrics import Metrics
@@ -133,6 +134,7 @@ class FailingNode:
         self.objects, self.opened, self.mtu_bytes = FakeObjects(), Closable(), 1450
         self.bus = self.pool = self.registration = self.gateways = self.reconciler = self.revisions = self
         self.tables = SimpleNamespace(endpoints=None, nodes=None)
+        self.pools_changed = Signal[object]()
         self.kernel = SimpleNamespace(links=self, readers=self, devices=self, blocks=None, objects=self.objects.loaded)
         self.kernel.monitor = lambda *_: Closable()
 
@@ -140,6 +142,8 @@ class FailingNode:
         return self.opened if function is PodLinks else pod(7).ifindex
 
     def write(self, _gateways: set[int]) -> None: ...
+
+    def invalidate_verdicts(self) -> None: ...
 
     def purge(self, _address: int) -> None: ...
 
