@@ -108,7 +108,9 @@ async def select_endpoints(
         await session.require_nodes([arguments.node])
     ours = [row for row in rows if not cluster_of(row.node)]
     responses, isolations = await asyncio.gather(
-        session.call_nodes({row.node for row in ours}, AGENT_ENDPOINT_LIST, Empty(), LOOKUP_SECONDS),
+        session.call_nodes(
+            {row.node for row in ours if not row.is_on_cilium}, AGENT_ENDPOINT_LIST, Empty(), LOOKUP_SECONDS
+        ),
         try_lookup("enforcement", _find_isolations(session, [*{row.identity for row in ours}])),
     )
     if silent := sorted(node for node, response in responses.items() if isinstance(response, Failure)):

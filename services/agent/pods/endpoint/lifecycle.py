@@ -19,6 +19,7 @@ from cilia.contracts.agent import AuditEndpoint, CreateEndpoint, EndpointReferen
 from cilia.contracts.gateway_labels import gateway_of
 from cilia.contracts.identity_service import Published
 from cilia.contracts.ids import EndpointId, Identity, Incarnation, Revision
+from cilia.contracts.labels import security_labels
 from cilia.contracts.networks import has_isolation
 from cilia.datapath.errors import DatapathError
 from cilia.errors import Refused, Unavailable
@@ -35,7 +36,6 @@ from services.agent.pods.endpoint.stages import (
     patch_labels,
     pending_step,
     requested_labels,
-    security_labels,
     update_pod,
     with_networks,
 )
