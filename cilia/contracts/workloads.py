@@ -9,6 +9,7 @@ nothing is known; it causes no change to a pod or a node.
 from typing import Final
 
 from cilia.contracts.ids import NamedPort, NodeName
+from cilia.contracts.node_config import Override
 from cilia.contracts.pod_pools import NO_CHOICE, PoolChoice
 from cilia.contracts.tables import Readers, Row, Table
 
@@ -64,6 +65,8 @@ class Machine(Row, frozen=True):
     """The Node's name in Kubernetes."""
     cilium_cidrs: tuple[str, ...] = ()
     """The blocks of the node's CiliumNode, while the cluster moves from Cilium."""
+    overrides: tuple[Override, ...] = ()
+    """Settings of its agent that come from CiliumNodeConfigs."""
 
 
 WORKLOADS: Final = Table("workloads", "kubernetes", WorkloadKey, Workload, lambda key: key.node, Readers.OWN_NODE)

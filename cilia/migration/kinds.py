@@ -15,7 +15,6 @@ _EFFECTS: Final = {
     "CiliumClusterwideEnvoyConfig": _NO_ENVOY_TEXT,
     "CiliumEnvoyConfig": _NO_ENVOY_TEXT,
     "CiliumExternalWorkload": "the machine does not join the cluster",
-    "CiliumNodeConfig": "its nodes get the same settings as all others",
 }
 
 

@@ -14,6 +14,7 @@ from cilia.contracts.egress import EgressPolicySpec
 from cilia.contracts.kinds import KINDS
 from cilia.contracts.migration import MigrationFinding, Support
 from cilia.dns.patterns import EVERY_NAME
+from cilia.migration import node_config
 from cilia.migration.annotations import Result, check_annotations
 from cilia.migration.egress import check_egress_policy
 from cilia.migration.fields import child, list_at, source_of, subject_of, text_at, walk
@@ -53,6 +54,11 @@ def _check_object(at: Field) -> list[Result]:
     kind = text_at(at, "kind")
     if is_gateway_object(at):
         return []
+    if (group_of(at), kind) == ("cilium.io", node_config.KIND):
+        try:
+            return [*node_config.check_node_config(at)] or [(Support.UNCHANGED, "Cilia needs none of its keys", at)]
+        except BadPolicy as error:
+            return [_describe_rejection(at, error)]
     if group_of(at) not in _API_GROUPS or kind not in KINDS or KINDS[kind].feature:
         return [*check_unparsed(at), *check_annotations(at)]
     at.document.is_imported = at.document.allow_unenforced = True

@@ -7,7 +7,7 @@ after a restart.
 import asyncio
 import logging
 import re
-from collections.abc import Awaitable, Callable, Collection, Iterable
+from collections.abc import Awaitable, Callable, Collection, Iterable, Mapping
 from typing import Any, Final, Generic, NamedTuple, TypeVar
 from zlib import crc32
 
@@ -47,13 +47,24 @@ class RunningSettings(Generic[C]):
         live: Settings that can change at run time, besides ``log.level``. Changes are applied in
             this order.
         own: Settings that may differ between processes of this kind.
+        replaced: The usual values of settings that are deliberately overridden for this process.
+            The digest uses them, so that the override is not reported as a difference.
     """
 
-    def __init__(self, process: str, config: C, live: Iterable[LiveGroup[C]] = (), own: Collection[str] = ()) -> None:
+    def __init__(
+        self,
+        process: str,
+        config: C,
+        live: Iterable[LiveGroup[C]] = (),
+        own: Collection[str] = (),
+        *,
+        replaced: Mapping[str, str] | None = None,
+    ) -> None:
         self._process = process
         self._config: Any = config
         self._live = (*live, LiveGroup(("log.level",), self._set_log_level))
         self._own = own
+        self._replaced = dict(replaced or {})
         self._lock = asyncio.Lock()
         self.digest = self._digest()
         """Digest of the settings that should be equal in all processes of this kind."""
@@ -63,7 +74,7 @@ class RunningSettings(Generic[C]):
         return {**PROCESS_SETTINGS_GET.handled_by(self._get), **PROCESS_SETTINGS_SET.handled_by(self._set)}
 
     def _digest(self) -> str:
-        shared = [f"{each.name}={each.value}" for each in self.show() if not each.is_own]
+        shared = [f"{each.name}={self._replaced.get(each.name, each.value)}" for each in self.show() if not each.is_own]
         return f"{crc32(repr(shared).encode()):08x}"
 
     def show(self) -> tuple[Setting, ...]:
@@ -101,6 +112,7 @@ class RunningSettings(Generic[C]):
                 if not request.changes.keys().isdisjoint(each.names):
                     await each.take(config)
             self._config = config
+            self._replaced = {name: text for name, text in self._replaced.items() if name not in request.changes}
             self.digest = self._digest()
         log.info("settings changed: %s", ", ".join(f"{name} = {text}" for name, text in request.changes.items()))
         return Settings(self._process, self.show())

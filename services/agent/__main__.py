@@ -4,6 +4,7 @@ It then supervises the loops of those subsystems (:mod:`services.agent.subsystem
 """
 
 import asyncio
+import logging
 from collections.abc import Callable, Iterator
 from contextlib import AsyncExitStack, closing, suppress
 from functools import partial
@@ -13,9 +14,11 @@ from signal import SIGINT, SIGTERM
 from typing import TypeVar
 
 from cilia.bus import Bus, open_bus
+from cilia.contracts.workloads import Machine
+from cilia.diagnostics.logs import set_level
 from cilia.diagnostics.metrics import Metrics
 from cilia.diagnostics.telemetry import open_telemetry
-from cilia.process.lifecycle import run_service, stop_on_signals, supervise
+from cilia.process.lifecycle import LoopFailed, run_service, stop_on_signals, supervise
 from services.agent.api.docker import DockerSubsystem
 from services.agent.api.subsystem import ApiSubsystem
 from services.agent.base.malloc import collect_rarely, limit_heap
@@ -39,7 +42,7 @@ from services.agent.monitoring.flows.http.subsystem import HttpFlowSubsystem
 from services.agent.monitoring.flows.subsystem import FlowSubsystem
 from services.agent.monitoring.node_health.pod_paths import PodPathSubsystem
 from services.agent.monitoring.node_health.rollout import RolloutSubsystem, is_agent_running
-from services.agent.monitoring.node_health.subsystem import open_node_health
+from services.agent.monitoring.node_health.subsystem import HealthSubsystem, open_node_health
 from services.agent.network.host.subsystem import HostSubsystem
 from services.agent.network.ipcache.maps import read_ipcache
 from services.agent.network.ipcache.subsystem import IpcacheSubsystem
@@ -56,6 +59,7 @@ from services.agent.pods.endpoint.multihoming import MultihomingSubsystem
 from services.agent.pods.endpoint.rejoining import RejoiningSubsystem
 from services.agent.pods.endpoint.subsystem import EndpointSubsystem, PodStore
 from services.agent.pods.gateway_replicas.subsystem import GatewayReplicaSubsystem
+from services.agent.pods.workloads.overrides import FirstOverrides, NodeOverrides
 from services.agent.pods.workloads.redirects import Redirects
 from services.agent.pods.workloads.subsystem import WorkloadSubsystem
 from services.agent.security.dns.listing import FqdnSubsystem
@@ -71,6 +75,8 @@ from services.agent.state.lock import lock_node
 from services.agent.state.owner import has_state
 from services.agent.subsystem import Subsystem, merge_loops
 
+log = logging.getLogger(__name__)
+
 R = TypeVar("R", bound=Subsystem)
 
 
@@ -81,19 +87,34 @@ async def run(config: Config) -> None:
     """
     is_first_run = not has_state(config)
     with lock_node(config):
-        async with stop_on_signals(SIGTERM, SIGINT) as stop, open_kernel(config) as kernel:
-            kernel.is_first_run = is_first_run
-            await run_subsystems(kernel, config, stop)
+        async with stop_on_signals(SIGTERM, SIGINT) as stop:
+            try:
+                await _run_with(await NodeOverrides.load(config), stop, is_first_run=is_first_run)
+            except LoopFailed as error:
+                if not isinstance(first := error.__cause__, FirstOverrides):
+                    raise
+                log.info("starting again, because %s", first)
+                await _run_with(first.overrides, stop, is_first_run=is_first_run)
 
 
-async def run_subsystems(kernel: Kernel, config: Config, stop: asyncio.Event) -> None:
+async def _run_with(overrides: NodeOverrides, stop: asyncio.Event, *, is_first_run: bool) -> None:
+    if "log.level" in overrides.replaced_settings():
+        set_level(overrides.config.log)
+    async with open_kernel(overrides.config) as kernel:
+        kernel.is_first_run = is_first_run
+        await run_subsystems(kernel, overrides.config, stop, overrides)
+
+
+async def run_subsystems(
+    kernel: Kernel, config: Config, stop: asyncio.Event, overrides: NodeOverrides | None = None
+) -> None:
     """Run all subsystems on a loaded data plane until ``stop`` is set."""
     metrics = Metrics()
     async with (
         open_bus(config.nats, cluster=config.cluster, name=f"agent.{config.node}") as bus,
         AsyncExitStack() as stack,
     ):
-        subsystems = await open_subsystems(config, kernel, bus, metrics, stack)
+        subsystems = await open_subsystems(config, kernel, bus, metrics, stack, overrides)
         stack.enter_context(open_telemetry(config.telemetry, "agent", metrics, config.node))
         await supervise(merge_loops(subsystems), stop=stop)
 
@@ -110,7 +131,7 @@ def _collect(stack: AsyncExitStack) -> tuple[Callable[[R], R], list[Subsystem]]:
 
 
 async def open_subsystems(
-    config: Config, kernel: Kernel, bus: Bus, metrics: Metrics, stack: AsyncExitStack
+    config: Config, kernel: Kernel, bus: Bus, metrics: Metrics, stack: AsyncExitStack, own: NodeOverrides | None = None
 ) -> list[Subsystem]:
     """Open the agent's features in dependency order. ``stack`` closes them in reverse order."""
     add, added = _collect(stack)
@@ -162,13 +183,21 @@ async def open_subsystems(
     encryption = add(EncryptionSubsystem(config, kernel, node, datapath))
     add(PodPathSubsystem(config, kernel, node, health, encryption.current_plan))
     add(RecoverySubsystem(Path(config.state_directory), node, pods, published | {"keys": encryption.is_published}))
-    if config.kubernetes.enabled:
-        others, is_running = (kernel, *added), partial(is_agent_running, bus)
-        add(RolloutSubsystem(config, health, others=others, is_running=is_running, is_first_run=kernel.is_first_run))
+    if k8s:
+        add(_open_rollout(config, kernel, bus, health, added))
+        k8s.machine_changed.subscribe(add(own or NodeOverrides(config, Machine())).observe)
     # Loops start, and the status lists them, in this order. All other features follow as added.
     core = [node, host, ipcache, routes, nat, policy, conntrack, drift, endpoints, flows, cni, lb, mesh, sockets]
     ordered = [*dict.fromkeys([kernel, *core, probes, *added])]
     return [*ordered, ApiSubsystem(config, kernel, node, endpoints, policy, ipcache, flows.sinks, metrics, ordered)]
+
+
+def _open_rollout(
+    config: Config, kernel: Kernel, bus: Bus, health: HealthSubsystem, opened: list[Subsystem]
+) -> Subsystem:
+    """Open the check that stops a rolling update at a broken agent."""
+    others, is_running = (kernel, *opened), partial(is_agent_running, bus)
+    return RolloutSubsystem(config, health, others=others, is_running=is_running, is_first_run=kernel.is_first_run)
 
 
 def _open_announcers(

@@ -76,6 +76,10 @@ class Subsystem:
         """Return the settings that can be changed at run time."""
         return ()
 
+    def replaced_settings(self) -> Mapping[str, str]:
+        """Return the usual value of each setting that it overrides on this node."""
+        return {}
+
     def own(self, resource: R) -> R:
         """Return a resource, and close it together with the subsystem."""
         self._owned += (resource,)

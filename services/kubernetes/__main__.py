@@ -34,6 +34,7 @@ from services.kubernetes.gateways.subsystem import Gateways
 from services.kubernetes.ignored import IgnoredObjects
 from services.kubernetes.imports.subsystem import Imports
 from services.kubernetes.node import read_node
+from services.kubernetes.node_configs import NodeConfigs
 from services.kubernetes.nodes.cordons import send_cordons
 from services.kubernetes.nodes.labels import wait_for_labels
 from services.kubernetes.nodes.subsystem import Nodes
@@ -53,8 +54,9 @@ async def run(config: Config) -> None:
         async with open_resources("kubernetes", config, unfit=eligibility.why_ineligible) as resources:
             secrets = SecretImports(resources.bus, client, config)
             imports = Imports(config, watches, metrics)
+            node_configs = NodeConfigs(watches, config.node_configs) if config.node_configs.namespace else None
             following, elected, restarter, cilium = _build_subsystems(
-                config, resources, watches, secrets, metrics, imports=imports
+                config, resources, watches, secrets, metrics, imports=imports, node_configs=node_configs
             )
             ignored = IgnoredObjects(client, watches.kinds())
             elected["ignored objects"] = lambda _: ignored.run()
@@ -91,6 +93,7 @@ async def run(config: Config) -> None:
                     + own_policy.warnings
                     + gateways.warnings
                     + (tuple(cilium.warnings()) if cilium else ())
+                    + (node_configs.warnings() if node_configs and resources.election.leading else ())
                 ),
             )
             await owner.run()
@@ -104,11 +107,15 @@ def _build_subsystems(
     metrics: Metrics,
     *,
     imports: Imports,
+    node_configs: NodeConfigs | None,
 ) -> tuple[dict[str, Loop], dict[str, LeaderTask], Restarter, BesideCilium | None]:
     """Build the subsystems. Return each replica's loops, the leader's work, and those that warn."""
     bus, keys, nodes = resources.bus, Keys(config.cluster), watches.watch(NODES, read_node)
     known = watches.watch(CILIUM_NODES, read_cilium_node) if config.beside_cilium else None
-    workloads = Workloads(bus, watches, nodes, metrics, replica_namespace=config.gateways.namespace, cilium_nodes=known)
+    namespace = config.gateways.namespace
+    workloads = Workloads(
+        bus, watches, nodes, metrics, replica_namespace=namespace, cilium_nodes=known, node_configs=node_configs
+    )
     members = Nodes(bus, nodes, retaint=config.retaint, beside_cilium=config.beside_cilium)
     has_node_ipam = config.node_ipam is not NodeIpam.DISABLED
     passes: list[LeaderTask] = [
@@ -118,9 +125,7 @@ def _build_subsystems(
     ]
     following: dict[str, Loop] = {"rows": workloads.sync_rows, **members.loops()}
     elected: dict[str, LeaderTask] = {
-        "definitions": partial(
-            keep_registered, has_gateway_api=config.gateways.gateway_api, beside_cilium=config.beside_cilium
-        ),
+        "definitions": _keep_definitions(config),
         "imports": imports.run,
         "workloads": imports.after_policy_import(workloads.publish),
         "nodes": members.reconcile,
@@ -151,6 +156,15 @@ def _build_subsystems(
     if config.unmanaged_pods.restart:
         elected["unmanaged pods"] = restarter.run
     return following, elected, restarter, cilium
+
+
+def _keep_definitions(config: Config) -> LeaderTask:
+    return partial(
+        keep_registered,
+        has_gateway_api=config.gateways.gateway_api,
+        has_node_configs=bool(config.node_configs.namespace),
+        beside_cilium=config.beside_cilium,
+    )
 
 
 async def _follow_etcd(resources: Resources, ready: asyncio.Event) -> None:

@@ -36,6 +36,22 @@ class UnmanagedPodsConfig(Struct, frozen=True, kw_only=True):
         return LabelSelector.parse(self.selector) if self.selector else LabelSelector()
 
 
+class NodeConfigsConfig(Struct, frozen=True, kw_only=True):
+    """CiliumNodeConfigs, which override the settings of some nodes' agents."""
+
+    namespace: str = ""
+    """The only namespace whose CiliumNodeConfigs count. If empty, none do."""
+    allowed_keys: tuple[str, ...] = ()
+    """The only keys that they may set. If empty, ``node_configs.blocked_keys`` applies."""
+    blocked_keys: tuple[str, ...] = ()
+    """Keys that they may not set."""
+
+    def __post_init__(self) -> None:
+        if self.namespace and not is_label(self.namespace):
+            reason = f"is not a valid namespace: {LABEL_IN_WORDS}"
+            raise BadConfig("node_configs.namespace", self.namespace, reason=reason)
+
+
 class GatewaysConfig(Struct, frozen=True, kw_only=True):
     """Gateway API and Ingress."""
 
@@ -79,6 +95,7 @@ class Config(ReplicaConfig, frozen=True, kw_only=True):
     api: ApiConfig = ApiConfig()
     unmanaged_pods: UnmanagedPodsConfig = UnmanagedPodsConfig()
     gateways: GatewaysConfig = GatewaysConfig()
+    node_configs: NodeConfigsConfig = NodeConfigsConfig()
     follow_cordons: bool = True
     """Move a cordoned Node's BGP and L2 announcements of Services to other nodes."""
     retaint: bool = False

@@ -14,7 +14,9 @@ from cilia.abi.enums import DropReason
 from cilia.balancing.parse import KINDS, parse_objects
 from cilia.commands.cli import build_parser
 from cilia.commands.grammar import reorder_arguments
+from cilia.migration.node_config import read_node_config
 from cilia.policy.language.parse import parse_policies
+from cilia.policy.language.texts import read_documents
 from services.agent.monitoring.flows.naming import reason_name
 from tools.papers import PAPERS
 from tools.tree import ROOT
@@ -80,7 +82,10 @@ def test_every_yaml_example_in_docs_is_accepted_by_its_parser(page: str) -> None
     for block in blocks(page, "yaml"):
         for text in block.split("\n---\n"):
             document = yaml.safe_load(text)
-            if "kind" in document:  # other blocks are fragments, or files of another format
+            if "CiliumNodeConfig" in text:
+                found = read_node_config(*read_documents(text, page))
+                assert (bool(found.overrides), found.lost) == (True, ())
+            elif "kind" in document:  # other blocks are fragments, or files of another format
                 assert (parse_objects if document["kind"] in KINDS else parse_policies)(text)
 
 

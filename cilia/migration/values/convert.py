@@ -53,6 +53,8 @@ _KEY_MAPPING: Final[dict[str, tuple[str, Callable[[Value], object]]]] = {
     "cni.binPath": ("agent.paths.cniPrograms", _PATH_READER),
     "cni.confPath": ("agent.paths.cniConfiguration", _PATH_READER),
     "envoy.httpNormalizePath": ("envoy.httpNormalizePath", boolean),
+    "daemon.allowedConfigOverrides": ("nodeConfigs.allowedKeys", read_list),
+    "daemon.blockedConfigOverrides": ("nodeConfigs.blockedKeys", read_list),
     "debug.enabled": ("settings.log.level", lambda value: "debug" if boolean(value) else "info"),
     "devices": ("agent.settings.uplinks", lambda value: [*map(_DEVICE_READER, read_list(value))]),
     "egressGateway.enabled": ("egressGateway.enabled", boolean),

@@ -8,6 +8,10 @@ from cilia.migration.values.given import Installation
 from cilia.policy.language.documents import Field
 
 _VOLUMES: Final = {"cni-path": "cni.binPath", "etc-cni-netd": "cni.confPath"}
+_OVERRIDE_FLAGS: Final = {
+    "--allow-config-keys": "daemon.allowedConfigOverrides",
+    "--deny-config-keys": "daemon.blockedConfigOverrides",
+}
 _DEPLOYMENTS: Final = {"hubble-relay": "hubble.relay.enabled", "hubble-ui": "hubble.ui.enabled"}
 _OF_TOOLS: Final = ("app.kubernetes.io/", "argocd.", "cilium.io/ingress", "helm.", "kubectl.", "meta.helm.")
 """Prefixes of the labels and annotations that mark an object as a part of Cilium's release."""
@@ -29,6 +33,9 @@ def read_rendered(source: str, config: Field, objects: Sequence[Field]) -> Insta
             for word in (each for init in list_at(pod, "initContainers") for each in list_at(init, "command")):
                 if text_at(word).startswith("--source="):
                     found.add(word, "daemon.configSources")
+                flag, _, keys = text_at(word).partition("=")
+                if flag in _OVERRIDE_FLAGS:
+                    found.add(with_value(word, keys), _OVERRIDE_FLAGS[flag])
         elif is_object(at, "Deployment", "cilium-operator"):
             _read_container(found, pod, "operator.")
             found.add(child(at, "spec", "replicas"), "operator.replicas")

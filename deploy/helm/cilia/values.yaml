@@ -371,6 +371,13 @@ hubbleExport:
     # changing them restarts the agents.
     directories: [/var/log/cilia]
 
+# Limits for CiliumNodeConfigs in Cilia's namespace (docs/reference/node-config.md).
+nodeConfigs:
+  # The only keys that they may set, such as `[devices]`. `[none]` permits no key.
+  allowedKeys: []
+  # Keys that they may not set. It applies only if `allowedKeys` is empty.
+  blockedKeys: []
+
 # Secrets that HTTP and TLS rules may refer to, each as `namespace/name` or `namespace/*`. The
 # authors of policies in those namespaces can then read these Secrets (docs/guides/secrets.md).
 policySecrets: []

@@ -55,7 +55,8 @@ class ApiSubsystem(Subsystem):
         """Collect the calls, live settings, statuses and metrics of all other ``subsystems``."""
         self._config, self._bus, self._metrics = config, node.bus, metrics
         live = (setting for each in subsystems for setting in each.live_settings())
-        settings = RunningSettings(config.node, config, live, OWN_SETTINGS)
+        replaced = {name: value for each in subsystems for name, value in each.replaced_settings().items()}
+        settings = RunningSettings(config.node, config, live, OWN_SETTINGS, replaced=replaced)
         self._status = status = StatusCollector(config, node, endpoints, [*subsystems, _MetricsTls(config)], settings)
         self._why_unready = Readiness(subsystems).why_unready
         status.register_metrics(metrics)

@@ -37,6 +37,9 @@ SECRETS: Final = Resource("v1", "Secret", "secrets")
 EVENTS: Final = Resource("v1", "Event", "events")
 DEFINITIONS: Final = Resource("apiextensions.k8s.io/v1", "CustomResourceDefinition", "customresourcedefinitions")
 
+NODE_CONFIGS: Final = tuple(
+    Resource(f"cilium.io/{version}", "CiliumNodeConfig", "ciliumnodeconfigs") for version in ("v2", "v2alpha1")
+)
 CILIUM_ENDPOINTS: Final = Resource("cilium.io/v2", "CiliumEndpoint", "ciliumendpoints")
 CILIUM_IDENTITIES: Final = Resource("cilium.io/v2", "CiliumIdentity", "ciliumidentities")
 CILIUM_NODES: Final = Resource("cilium.io/v2", "CiliumNode", "ciliumnodes")

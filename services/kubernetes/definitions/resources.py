@@ -7,7 +7,17 @@ from typing import Any, Final
 from cilia.contracts.kinds import KINDS, Kind
 from cilia.gateway.parsing.classes import CONFIG_SCHEMA
 from cilia.policy.language.formats import load_format
-from cilia.policy.language.schemas.blocks import TEXT, Schema, choice, column, items, open_mapping, with_cel_rules
+from cilia.policy.language.schemas.blocks import (
+    TEXT,
+    Schema,
+    choice,
+    closed_spec,
+    column,
+    items,
+    open_mapping,
+    with_cel_rules,
+)
+from cilia.policy.language.schemas.selectors import SELECTOR
 
 EDITION: Final = 5
 """The version of these CRDs. Raise it with each change, so that installed CRDs are replaced."""
@@ -58,6 +68,8 @@ class Definition:
     """The first is the storage version. It matches Cilium's, so that Cilium can be reinstalled."""
     categories: Sequence[str] = ("cilium",)
     group: str = "cilium.io"
+    is_upgraded: bool = True
+    """If false, the CRD is only created, and an existing one stays as it is."""
 
     @property
     def name(self) -> str:
@@ -149,3 +161,18 @@ EXPORTED_DEFINITIONS: Final = (
 DEFINITIONS: Final = (*(_define(each) for each in KINDS.values() if load_format(each).fields), *EXPORTED_DEFINITIONS)
 CLASS_CONFIG: Final = _define(KINDS["CiliumGatewayClassConfig"], CONFIG_SCHEMA)
 """It is registered only while Gateway API is enabled."""
+NODE_CONFIG: Final = Definition(
+    "CiliumNodeConfig",
+    "ciliumnodeconfigs",
+    (),
+    open_mapping(
+        _COMMON_FIELDS | closed_spec(defaults={"type": "object", "additionalProperties": TEXT}, nodeSelector=SELECTOR),
+        ("spec",),
+    ),
+    (_AGE,),
+    is_namespaced=True,
+    has_status=False,
+    versions=("v2", "v2alpha1"),
+    is_upgraded=False,
+)
+"""Cilium's own CRD stays, because its agents still read these objects during a migration."""

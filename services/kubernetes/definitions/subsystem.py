@@ -14,7 +14,7 @@ from services.kubernetes.api import resources
 from services.kubernetes.api.client import Request
 from services.kubernetes.api.errors import NotFound
 from services.kubernetes.api.writer import Writer
-from services.kubernetes.definitions.resources import CLASS_CONFIG, DEFINITIONS, EDITION, Definition
+from services.kubernetes.definitions.resources import CLASS_CONFIG, DEFINITIONS, EDITION, NODE_CONFIG, Definition
 from services.kubernetes.definitions.upgrade import CILIUM_SCHEMA_LABEL, Manifest, is_current, upgrade
 from services.kubernetes.term import Term
 
@@ -38,18 +38,21 @@ async def register(api: Writer, definition: Definition, *, beside_cilium: bool =
     else:
         if beside_cilium and CILIUM_SCHEMA_LABEL in found["metadata"].get("labels", {}):
             return
-        if is_current(found["metadata"].get("labels", {})):
+        if not definition.is_upgraded or is_current(found["metadata"].get("labels", {})):
             return
         await api.replace(kind, definition.name, upgrade(found, definition))
     log.info("registered a CRD", extra={"definition": definition.name, "edition": EDITION})
 
 
-async def keep_registered(term: Term, *, has_gateway_api: bool = False, beside_cilium: bool = False) -> None:
+async def keep_registered(
+    term: Term, *, has_gateway_api: bool = False, has_node_configs: bool = False, beside_cilium: bool = False
+) -> None:
     """Keep all CRDs registered until cancelled. A rejected CRD does not block the others."""
     backoff = Backoff(0.5, 30.0)
+    wanted = [*DEFINITIONS, *[CLASS_CONFIG] * has_gateway_api, *[NODE_CONFIG] * has_node_configs]
     while True:
         is_done = True
-        for definition in (*DEFINITIONS, CLASS_CONFIG) if has_gateway_api else DEFINITIONS:
+        for definition in wanted:
             try:
                 await register(term.api, definition, beside_cilium=beside_cilium)
             except Unavailable as error:

@@ -23,6 +23,7 @@ from services.kubernetes.api.reflector import Reflector
 from services.kubernetes.api.resources import NAMESPACES, PODS
 from services.kubernetes.cilium.objects import CiliumNode
 from services.kubernetes.node import Node
+from services.kubernetes.node_configs import NodeConfigs
 from services.kubernetes.term import Term
 from services.kubernetes.watches import Watches
 from services.kubernetes.workloads.pods import read_namespace, read_pod
@@ -47,11 +48,13 @@ class Workloads:
         *,
         replica_namespace: str = "",
         cilium_nodes: Reflector[CiliumNode] | None = None,
+        node_configs: NodeConfigs | None = None,
     ) -> None:
         self.pods = watches.watch(PODS, read_pod)
         self.namespaces = watches.watch(NAMESPACES, read_namespace, metadata_only=True)
         self._nodes = nodes
         self._cilium_nodes = cilium_nodes
+        self._node_configs = node_configs
         self._rows = Rows(self.pods.objects, self.namespaces.objects, replica_namespace)
         self._machines: dict[str, dict[NodeName, Machine]] = {}
         self._turn = asyncio.Lock()
@@ -70,7 +73,10 @@ class Workloads:
             await self._cilium_nodes.complete.wait()
         for each in (self.pods, self.namespaces, self._nodes):
             await each.complete.wait()
+        if configs := self._node_configs:
+            await configs.store.complete.wait()  # a starting agent must not get a row without its overrides
         with (
+            configs.store.subscribe(partial(self._note_config, nodes), from_now=True) if configs else nullcontext(),
             self.pods.subscribe(partial(self._note, pods), from_now=True),
             self.namespaces.subscribe(partial(self._note, namespaces), from_now=True),
             self._nodes.subscribe(partial(self._note, nodes)),
@@ -109,6 +115,11 @@ class Workloads:
         changed.add(key)
         self._wakeup.set()
 
+    def _note_config(self, nodes: set[str], key: str) -> None:
+        if self._node_configs and self._node_configs.counts(key):
+            nodes.update(self._nodes.objects)
+            self._wakeup.set()
+
     def _derive_pods(self, pods: Iterable[str]) -> dict[WorkloadKey, Workload | None]:
         rows: dict[WorkloadKey, Workload | None] = {}
         for pod in pods:
@@ -117,6 +128,7 @@ class Workloads:
 
     def _derive_machines(self, nodes: Iterable[str]) -> dict[NodeName, Machine | None]:
         rows: dict[NodeName, Machine | None] = {}
+        selection = None
         for key in nodes:
             found, name = self._nodes.objects.get(key), node_name(key)
             before = self._machines.pop(name, {}).get(name)
@@ -127,6 +139,9 @@ class Workloads:
             )
             if row and self._cilium_nodes and (known := self._cilium_nodes.objects.get(key)):
                 row = replace(row, cilium_cidrs=known.spec.ipam.pod_cidrs)
+            if found and row and self._node_configs:
+                selection = selection or self._node_configs.snapshot()
+                row = replace(row, overrides=selection.overrides_of(found.metadata.labels))
             if row is not None:
                 self._machines[name] = {name: row}
             if row != before:

@@ -13,6 +13,7 @@ from cilia.bus import BusConfig, connect_bus
 from cilia.contracts.agent import AgentStatus, LocalEndpoint
 from cilia.contracts.ids import NodeName
 from cilia.contracts.messages import Empty
+from cilia.contracts.node_config import Override
 from cilia.contracts.workloads import MACHINES, WORKLOADS, Workload, WorkloadKey
 from cilia.contracts.workloads import Machine as NodeRow
 from cilia.localcluster.cluster import LocalCluster
@@ -67,10 +68,17 @@ class Site:
                     loop.cancel()
                 await asyncio.wait(loops)
 
-    def tell_node(self, node: str, labels: Mapping[str, str] = {}, pod_cidrs: tuple[str, ...] = ()) -> None:
+    def tell_node(
+        self,
+        node: str,
+        labels: Mapping[str, str] = {},
+        pod_cidrs: tuple[str, ...] = (),
+        *,
+        overrides: tuple[Override, ...] = (),
+    ) -> None:
         """Have a Node with labels beside its name, and its usual podCIDRs or others."""
         pairs = tuple(sorted({"kubernetes.io/hostname": node, **labels}.items()))
-        self._tell(MACHINES.name, node, NodeRow(pairs, pod_cidrs or POD_CIDRS[node]))
+        self._tell(MACHINES.name, node, NodeRow(pairs, pod_cidrs or POD_CIDRS[node], overrides=overrides))
 
     def tell_pod(self, node: str, name: str, row: Workload | None) -> None:
         """Have a pod as a row says, or none."""

@@ -13,7 +13,7 @@ from typing import NamedTuple
 from cilia.commands.kubernetes.programs import NAMESPACE
 from cilia.contracts.ids import NodeName
 from cilia.contracts.kinds import KINDS
-from cilia.contracts.workloads import WORKLOADS, Workload, WorkloadKey
+from cilia.contracts.workloads import MACHINES, WORKLOADS, Machine, Workload, WorkloadKey
 from cilia.errors import Unavailable
 from laboratory.bgp.manifests import advertisement, cluster_config, l2_policy, peer_config
 from laboratory.cluster_policies import cluster_policy
@@ -135,6 +135,20 @@ async def agents_hear_of_labels(trial: CheckRun) -> None:
         await wait_until(lambda: labels() == (version, version))  # noqa: B023
 
 
+async def agents_hear_of_node_configs(trial: CheckRun) -> None:
+    def overrides() -> list[str]:
+        return [each.value for each in table.rows(trial.name).get(NodeName(trial.name), Machine()).overrides]
+
+    kind, key = kinds.NODE_CONFIGS[0], f"{NAMESPACE}/{trial.name}"
+    await trial.create(kinds.NODES, trial.name, {})
+    await trial.watch(node_configs_namespace=NAMESPACE)
+    table = await trial.stack.enter_async_context(subscribed(trial.stage, MACHINES, trial.name))
+    await trial.create(kind, key, {"spec": {"nodeSelector": {}, "defaults": {}}})
+    for mtu in ("1400", "1300"):
+        await trial.patch(kind, key, {"spec": {"defaults": {"mtu": mtu}}})
+        await wait_until(lambda: overrides() == [mtu])  # noqa: B023
+
+
 async def a_node_is_untainted_and_leaves_with_its_object(trial: CheckRun) -> None:
     await trial.watch("ipam")
     await trial.create(kinds.NODES, trial.name, {"spec": {"taints": [{"key": TAINT, "effect": "NoSchedule"}]}})
@@ -230,6 +244,7 @@ _WATCHERS = (
     (the_disabled_control_plane_policy_is_deleted, {own_policy.POLICIES.plural: "delete"}),
     (a_pod_that_is_older_than_cilia_is_evicted, {"pods": "get", "pods/eviction": "create"}),
     (agents_hear_of_labels, {"pods": "list watch", "namespaces": "list watch"}),
+    (agents_hear_of_node_configs, {"ciliumnodeconfigs": "list watch"}),
     (a_node_is_untainted_and_leaves_with_its_object, {"nodes": "get list watch patch", "nodes/status": "patch"}),
     (a_load_balancer_shows_its_address, {"services/status": "patch"}),
     (a_policy_that_is_partly_enforced_has_an_event, {"events": "create"}),

@@ -26,7 +26,7 @@ _DEPLOYMENT: Final = (
     "remove-cilium-node-taints set-cilium-is-up-condition skip-crd-creation external-envoy-proxy",
     "cgroup: autoMount.enabled autoMount.resources.* hostRoot",
     "cni: confFileMountPath configMapKey hostConfDirMountPath logFile resources.* uninstall",
-    "daemon: allowedConfigOverrides blockedConfigOverrides runPath",
+    "daemon.runPath",
     f"envoy: {_POD} baseID healthPort",
     f"operator: {_POD} enabled extraHostPathMounts hostNetwork hostUsers skipCRDCreation",
     f"preflight: {_POD} envoy.image.* extraEnv tofqdnsPreCache validateCNPs",

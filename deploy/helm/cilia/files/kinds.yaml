@@ -72,6 +72,7 @@ gatewayDefinitions:
   - "backendtlspolicies.gateway.networking.k8s.io"
 optionalDefinitions:
   - "clusternetworkpolicies.policy.networking.k8s.io"
+  - "ciliumnodeconfigs.cilium.io"
 definitions:
   - "ciliumnetworkpolicies.cilium.io"
   - "ciliumclusterwidenetworkpolicies.cilium.io"

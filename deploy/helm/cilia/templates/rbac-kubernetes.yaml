@@ -15,6 +15,7 @@ rules:
   # Before Cilia removes an object that is missing from a list, it confirms that with `get`.
   - {apiGroups: [""], resources: [nodes], verbs: [get, list, watch]}
   {{- toYaml $kinds.rules | nindent 2 }}
+  - {apiGroups: [cilium.io], resources: [ciliumnodeconfigs], verbs: [list, watch]}
   - {apiGroups: [""], resources: [nodes, nodes/status], verbs: [patch]}
   - {apiGroups: [""], resources: [events], verbs: [create]}
   # Cilia's own policy, and its owner. A server-side apply names the object that it creates.

@@ -45,6 +45,10 @@
     {{- $_ := set $special.kubernetes (printf "unmanaged_pods.%s" (snakecase $name)) $value }}
   {{- end }}
 {{- end }}
+{{- $_ := set $special.kubernetes "node_configs.namespace" .Release.Namespace }}
+{{- range $name, $keys := .Values.nodeConfigs }}
+  {{- with $keys }}{{ $_ := set $special.kubernetes (printf "node_configs.%s" (snakecase $name)) . }}{{ end }}
+{{- end }}
 {{- with .Values.policySecrets }}{{ $_ := set $special.kubernetes "policy_secrets" . }}{{ end }}
 {{- if include "cilia.gatewayNamespace" . }}
   {{- range $component, $settings := include "cilia.gatewaySettings" . | fromYaml }}

@@ -8,9 +8,10 @@ while that component is down.
 import asyncio
 from collections.abc import Iterable
 
+from cilia.concurrency.notify import Signal
 from cilia.contracts.agent import LoopStatus
 from cilia.contracts.identities import Reserved
-from cilia.contracts.workloads import MACHINES, WORKLOADS
+from cilia.contracts.workloads import MACHINES, WORKLOADS, Machine
 from cilia.process.lifecycle import Loop
 from cilia.table.subscriber import TableSubscriber
 from services.agent.config import Config
@@ -40,6 +41,8 @@ class WorkloadSubsystem(Subsystem):
         redirects: Redirects,
     ) -> None:
         self._node = config.node
+        self.machine_changed = Signal[[Machine]]()
+        """Emitted with the node's row, before it is applied."""
         self._endpoints = endpoints.endpoints
         self._workloads = TableSubscriber(node.bus, WORKLOADS, [config.node])
         self._machines = TableSubscriber(node.bus, MACHINES, [config.node])
@@ -97,4 +100,5 @@ class WorkloadSubsystem(Subsystem):
     async def _watch_machines(self) -> None:
         async for _ in self._machines.changes():
             if (machine := self._machines.rows(self._node).get(self._node)) is not None:
+                self.machine_changed.emit(machine)
                 await self._machine.apply_and_save(machine)
