@@ -44,7 +44,10 @@ def _of(*apps: str) -> list[Manifest]:
 _PORTS: Final = [{"ports": [{"port": str(PORT), "protocol": "TCP"}]}]
 POLICIES: Final = {
     "web": {
-        "ingress": [{"fromEndpoints": _of("client", "guest"), "toPorts": _PORTS}, {"fromEntities": ["world", "remote-node"]}]
+        "ingress": [
+            {"fromEndpoints": _of("client", "guest"), "toPorts": _PORTS},
+            {"fromEntities": ["world", "remote-node"]},
+        ]
     },
     "cache": {"ingress": [{"fromEntities": ["cluster"]}], "ingressDeny": [{"fromEndpoints": _of("stranger")}]},
     "client": {"egress": [{"toEndpoints": _of(*SERVERS), "toPorts": _PORTS}]},

@@ -23,6 +23,7 @@ pytestmark = [
 ]
 
 CILIUM = Path(os.environ.get("LABORATORY_CILIUM", ""))
+APPS = ("web", "cache", "client", "stranger")
 VALUES = {"kubeProxyReplacement": True, "l2announcements": {"enabled": True}, "ipv6": {"enabled": True}}
 if os.environ.get("LABORATORY_ROUTING") == "native":
     VALUES |= {"routingMode": "native", "autoDirectNodeRoutes": True, "bpf": {"masquerade": True}}
@@ -129,6 +130,18 @@ def test_changed_label_applies_on_both_networks(cluster, application):
         application.kubectl("label", "pods", *(each.name for each in guests), f"app={label}", "--overwrite")
         block_until(lambda check=check: all(check(guest, server) for guest in guests for server in servers))
     application.kubectl("delete", "pods", *(each.name for each in guests))
+
+
+def test_restore_of_an_older_backup_keeps_ciliums_pods(cluster, application, report):
+    backup = cluster.directory / "backup"
+    cluster.cilia("backup", str(backup))
+    application.spread_servers()
+    with without_loss(application, report):
+        cluster.cilia("restore", str(backup), "--yes")
+        cluster.cilia("status", "--wait", "--timeout", str(SECONDS))
+    assert application.endpoints() == sorted(
+        f"{application.name}/{each}" for app in APPS for each in application.names(app)
+    )
 
 
 def test_node_goes_back(cluster, application, report):

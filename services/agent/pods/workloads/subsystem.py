@@ -11,6 +11,7 @@ from collections.abc import Iterable
 from cilia.concurrency.notify import Signal
 from cilia.contracts.agent import LoopStatus
 from cilia.contracts.identities import Reserved
+from cilia.contracts.migration import CILIUM_ENDPOINT_SECONDS, KUBERNETES_CILIUM_ENDPOINT, AwaitCiliumEndpoint
 from cilia.contracts.workloads import MACHINES, WORKLOADS, Machine
 from cilia.process.lifecycle import Loop
 from cilia.table.subscriber import TableSubscriber
@@ -19,6 +20,7 @@ from services.agent.lb.balancer.subsystem import BalancerSubsystem
 from services.agent.network.host.subsystem import HostSubsystem
 from services.agent.network.node.resolved import ResolvedPolicy
 from services.agent.network.node.subsystem import NodeSubsystem
+from services.agent.pods.endpoint.store import Pod
 from services.agent.pods.endpoint.subsystem import EndpointSubsystem
 from services.agent.pods.workloads.host_ports import HostPorts
 from services.agent.pods.workloads.machine import LocalKubernetesNode
@@ -57,6 +59,9 @@ class WorkloadSubsystem(Subsystem):
         host.follow(redirects.set_addresses)
         ports = HostPorts(config.node, endpoints.endpoints, balancer.set_local_service)
         host.follow(ports.set_addresses)
+        self._bus = node.bus
+        if config.kubernetes.beside_cilium:
+            endpoints.lifecycle.before_start.subscribe(self._wait_for_cilium)
 
     def loops(self) -> dict[str, Loop]:
         """Return the loops of the tables and of the labels."""
@@ -80,6 +85,11 @@ class WorkloadSubsystem(Subsystem):
         """Yield why the Node's data cannot be applied, or why a new pod would get no policy."""
         yield self._machine.last_error
         yield "" if self._policy.complete else "no data received from the policy component"
+
+    async def _wait_for_cilium(self, pod: Pod) -> None:
+        """Keep a new pod from starting while Cilium's nodes would take it for the world."""
+        request = AwaitCiliumEndpoint(self._node, pod.namespace, pod.name, pod.ipv4 or pod.ipv6)
+        await self._bus.call(KUBERNETES_CILIUM_ENDPOINT, request, timeout=CILIUM_ENDPOINT_SECONDS + 1)
 
     async def _probe_policy(self) -> None:
         """Request one identity's policy once, to check that the policy component responds.
