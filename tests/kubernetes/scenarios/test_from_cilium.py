@@ -134,7 +134,7 @@ def test_changed_label_applies_on_both_networks(cluster, application):
 
 def test_restore_of_an_older_backup_keeps_ciliums_pods(cluster, application, report):
     backup = cluster.directory / "backup"
-    cluster.cilia("backup", str(backup))
+    cluster.cilia("backup", "--file", str(backup))
     application.spread_servers()
     with without_loss(application, report):
         cluster.cilia("restore", str(backup), "--yes")
