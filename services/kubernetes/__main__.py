@@ -21,8 +21,8 @@ from cilia.replica.service import Replica
 from services.kubernetes.api.client import connect_api
 from services.kubernetes.api.resources import CILIUM_NODES, NODES
 from services.kubernetes.bgp_passwords import BgpPasswords
-from services.kubernetes.cilium.objects import read_cilium_node
 from services.kubernetes.cilium.subsystem import BesideCilium, without_cilium
+from services.kubernetes.cilium_node import read_cilium_node
 from services.kubernetes.config import Config
 from services.kubernetes.definitions.own_policy import OwnPolicy
 from services.kubernetes.definitions.subsystem import keep_registered

@@ -14,7 +14,7 @@ from cilia.contracts.names import node_name
 from cilia.errors import Refused
 from services.kubernetes.api.reflector import Reflector
 from services.kubernetes.api.store import Store
-from services.kubernetes.cilium.objects import ROUTER, CiliumNode, NodeAddress
+from services.kubernetes.cilium_node import ROUTER, CiliumNode, NodeAddress
 from services.kubernetes.node import Node
 from services.kubernetes.term import Term
 from services.kubernetes.workqueue import WorkQueue

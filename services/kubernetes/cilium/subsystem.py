@@ -16,7 +16,8 @@ from services.kubernetes.api.resources import CILIUM_ENDPOINTS, CILIUM_IDENTITIE
 from services.kubernetes.cilium.exports import PodExports
 from services.kubernetes.cilium.imports import POLL_SECONDS, PodImports, row_key
 from services.kubernetes.cilium.nodes import CiliumNodes
-from services.kubernetes.cilium.objects import CiliumNode, read_cilium_endpoint, read_cilium_identity
+from services.kubernetes.cilium.objects import read_cilium_endpoint, read_cilium_identity
+from services.kubernetes.cilium_node import CiliumNode
 from services.kubernetes.config import Config
 from services.kubernetes.exports.desired import identity_key
 from services.kubernetes.node import Node

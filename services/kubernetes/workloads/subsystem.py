@@ -21,7 +21,7 @@ from cilia.diagnostics.metrics import Metrics
 from cilia.table.publisher import TablePublisher
 from services.kubernetes.api.reflector import Reflector
 from services.kubernetes.api.resources import NAMESPACES, PODS
-from services.kubernetes.cilium.objects import CiliumNode
+from services.kubernetes.cilium_node import CiliumNode
 from services.kubernetes.node import Node
 from services.kubernetes.node_configs import NodeConfigs
 from services.kubernetes.term import Term
