@@ -1,0 +1,1 @@
+"""Runs Cilium's own ``cilium connectivity test`` against Cilia."""
