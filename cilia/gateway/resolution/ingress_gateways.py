@@ -36,6 +36,8 @@ def place_ingress(state: State, ingress: Ingress) -> None:
     else:
         source, gateway = ingress.key, f"{ingress.namespace}/{shorten('cilium-ingress-' + ingress.name)}"
         own = spec + ingress.service
+        if ingress.is_imported:  # as in Cilium
+            own += (("ipFamilyPolicy", "PreferDualStack"),)
         service, problem = _build_service(gateway, own, ingress.node_ports, ingress.labels, ingress.annotations)
         if ("externalTrafficPolicy", "Cluster") in ingress.service:
             ingress = replace(ingress, warnings=(*ingress.warnings, HIDDEN_CLIENTS))

@@ -62,6 +62,11 @@ def test_passthrough_serves_only_tls():
     assert (world.ask(), world.ask(port=443), world.decide(port=443).listener.protocol) == (404, APP, "TLS")
 
 
+def test_service_of_a_dedicated_ingress_prefers_dual_stack():
+    spec = World(ingress()).manifest("default/cilium-ingress-i")["spec"]
+    assert spec["ipFamilyPolicy"] == "PreferDualStack"
+
+
 def test_service_annotations_apply_to_a_dedicated_gateway_and_are_warnings_on_the_shared_one():
     found = ingress(annotations={"ingress.cilium.io/secure-node-port": "30443", "lbipam.cilium.io/ips": "192.0.2.1"})
     own, world = World(found).manifest("default/cilium-ingress-i"), World(found, settings=SHARING)
