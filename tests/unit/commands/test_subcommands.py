@@ -43,6 +43,8 @@ def test_node_list_is_sorted_by_name(cluster: FakeCluster) -> None:
         "is_cordoned": False,
         "has_host_firewall": False,
         "has_egress_gateway": False,
+        "runs_cilium": False,
+        "cilium_routers": [],
         "stale_since": None,
         "stale_since_ns": 0,
     }
