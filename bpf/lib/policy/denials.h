@@ -12,6 +12,7 @@
 #include <bpf/bpf_helpers.h>
 
 #include "lib/base/address.h"
+#include "lib/base/config.h"
 #include "lib/base/packet.h"
 #include "lib/ct/entry.h"
 #include "lib/ct/key.h"
@@ -22,6 +23,7 @@
 #include "lib/trace/event.h"
 #include "maps/address.h"
 #include "maps/event.h"
+#include "maps/identity.h"
 
 #define DENIAL_BITS 8
 
@@ -89,11 +91,20 @@ static __always_inline struct denial *find_denial(struct __sk_buff *ctx, __u32 f
 	return denial->ifindex == ctx->ifindex && has_mac(ctx, denial->mac) ? denial : NULL;
 }
 
+/* Return the source of a packet as the cache knows it. Only the tunnel key tells a client that
+ * Cilium relays from Cilium's node itself. */
+static __always_inline struct tunnel_source denial_source(const struct packet *packet)
+{
+	bool is_world = has_cilium_nodes && packet->is_forwarded;
+
+	return (struct tunnel_source){is_world ? IDENTITY_WORLD : packet->identity, packet->tunnel};
+}
+
 /* Return the cached denial of a packet that has no conntrack entry, or NULL. */
 static __always_inline const struct denial *
 denial_of(struct __sk_buff *ctx, const struct packet *packet, const struct ct_lookup *lookup)
 {
-	struct tunnel_source source = {packet->identity, packet->tunnel};
+	struct tunnel_source source = denial_source(packet);
 	const struct denial *denial =
 	    packet->family == 6
 		? find_denial(ctx, 6, &lookup->key, lookup->from, packet->hook, &source)
@@ -125,7 +136,7 @@ __noinline int cache_denial(struct __sk_buff *ctx, const struct packet *packet,
 	denial = packet->family == 6 ? claim_denial(6, lookup) : claim_denial(4, lookup);
 	if (!denial)
 		return 0;
-	denial->source = (struct tunnel_source){packet->identity, packet->tunnel};
+	denial->source = denial_source(packet);
 	denial->path = denial_path(packet->family, packet->hook, lookup->from);
 	denial->stamp = make_stamp(lookup->change_counter, 0);
 	denial->ifindex = ctx->ifindex;

@@ -44,15 +44,23 @@ def test_pod_of_cilium_has_the_identity_of_its_address_and_not_of_its_key(edge, 
     edge.here.allow(A, INGRESS, R.identity)
     assert got(from_cilium(edge, CILIUMS_NUMBER, talk.packet(talk.remote, talk.local)), POD)
     unlisted = End(UNLISTED[talk.is_ipv6], 8080)
-    assert from_cilium(edge, R.identity, talk.packet(unlisted, talk.local)) == DropReason.POLICY
+    assert from_cilium(edge, R.identity, talk.packet(unlisted, talk.local)) == DropReason.POLICY_DENIED
     edge.here.allow(A, INGRESS, Reserved.POD)
     assert got(from_cilium(edge, R.identity, talk.packet(unlisted, talk.local)), POD)
 
 
 def test_client_that_cilium_relays_is_the_world_and_not_its_node(edge, talk):
     router = End(ROUTERS[talk.is_ipv6], 40_000)
-    assert from_cilium(edge, REMOTE_NODE, talk.packet(router, talk.local)) == DropReason.POLICY
+    assert from_cilium(edge, REMOTE_NODE, talk.packet(router, talk.local)) == DropReason.POLICY_DENIED
     assert got(from_cilium(edge, WORLD, talk.packet(router.at(40_001), talk.local)), POD)
+
+
+def test_denial_of_a_relayed_client_does_not_apply_to_its_node(edge, talk):
+    edge.here.allow(A, INGRESS, WORLD, deny=True)
+    edge.here.allow(A, INGRESS, REMOTE_NODE)
+    router = End(ROUTERS[talk.is_ipv6], 40_000)
+    assert from_cilium(edge, WORLD, talk.packet(router, talk.local)) == DropReason.DENIED_BY_RULE
+    assert got(from_cilium(edge, REMOTE_NODE, talk.packet(router.at(40_001), talk.local)), POD)
 
 
 @pytest.mark.parametrize("key", [WORLD, REMOTE_NODE, CILIUMS_NUMBER])
