@@ -24,9 +24,12 @@ REPORTS: Final = ROOT / "build/connectivity"
 AT_ONCE: Final = 3
 """Namespaces that run tests side by side: each denied connection takes its whole timeout."""
 NAMESPACES: Final = (world.CA_NAMESPACE, *(f"cilium-test-{index + 1}" for index in range(AT_ONCE)))
+WITH_CILIA: Final = "with-cilia"
 VALUES: Final = {
     "singleProcess.enabled": "true",
     "replicas": "1",
+    f"agent.nodeSelector.{WITH_CILIA}": "yes",
+    "services.kubernetes.settings.exports": "true",  # the test routes to the blocks of the CiliumNodes
     "hostFirewall.enabled": "true",
     "ingressController.enabled": "true",
     "gateways.replicas": "1",
@@ -71,13 +74,16 @@ PARTS: Final = {
 
 
 def install(cluster: KubernetesCluster) -> None:
-    """Start the cluster, and install Cilia with the features that the tests use."""
+    """Start the cluster, install Cilia with the tested features, and add a node without it."""
     cluster.up()
     load_images(cluster)
-    load_stand_ins(cluster)
+    cluster.kubectl("label", "nodes", "--all", f"{WITH_CILIA}=yes")
     cluster.apply(*({"apiVersion": "v1", "kind": "Namespace", "metadata": {"name": name}} for name in NAMESPACES))
     cluster.kubectl("label", "node", cluster.nodes[0].name, "node-role.kubernetes.io/control-plane=")
     Installation(cluster).install(*(f"--set={name}={value}" for name, value in VALUES.items()))
+    cluster.add_node()
+    cluster.kubectl("label", "node", cluster.nodes[-1].name, "cilium.io/no-schedule=true")
+    load_stand_ins(cluster)
 
 
 def run_part(cluster: KubernetesCluster, name: str, given: argparse.Namespace) -> bool:

@@ -8,7 +8,7 @@ from pathlib import Path
 from string import Template
 from typing import Final
 
-from laboratory.kubernetes.cluster import KubernetesCluster
+from laboratory.kubernetes.cluster import NODES, KubernetesCluster
 from laboratory.kubernetes.daemon import Daemon
 from laboratory.wait import block_until
 from tests.kubernetes.connectivity.images import TOOLS
@@ -41,7 +41,7 @@ def standing_in(cluster: KubernetesCluster, directory: Path) -> Iterator[None]:
     cluster.kubectl(
         "apply", "-f", "-", text=Template(MANIFESTS.read_text()).safe_substitute(image=TOOLS, directory=directory)
     )
-    for node in cluster.nodes:
+    for node in cluster.nodes[:NODES]:
         node.run("sh", "-ec", DEVICES)
     credentials = json.loads(cluster.cilia("credentials", "--to", str(directory.parent / "observer"), "-o", "json"))
     variables = {name: cluster.environment[name] for name in ("PATH", "KUBECONFIG", "KUBECACHEDIR")}

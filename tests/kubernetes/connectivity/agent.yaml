@@ -22,6 +22,7 @@ spec:
     metadata: {labels: {k8s-app: cilium}}
     spec:
       hostNetwork: true
+      nodeSelector: {with-cilia: "yes"}
       containers:
         - name: cilium-agent
           image: $image

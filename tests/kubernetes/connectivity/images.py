@@ -25,7 +25,7 @@ events {}
 http {
     access_log off;
     server {
-        listen [::]:8080 ipv6only=off;
+        listen [::]:PORT ipv6only=off;
         location / { return 200 "{}"; }
         location = /auth-header-required {
             if ($http_authorization != "Bearer 123456") { return 401; }
@@ -34,12 +34,16 @@ http {
     }
 }
 """
+ECHO_SERVER: Final = """#!/bin/sh
+sed "s/PORT/$PORT/" /etc/echo.conf >/tmp/echo.conf
+exec nginx -e stderr -c /tmp/echo.conf
+"""
 FILES: Final = {
     "etc/echo.conf": ECHO,
     "etc/passwd": "root:x:0:0::/:/bin/sh\ntcpdump:x:100:100::/:/bin/sh\n",
     "etc/group": "root:x:0:\ntcpdump:x:100:\n",
     "etc/ssl/certs/ca-certificates.crt": "",
-    "usr/bin/echo-server": "#!/bin/sh\nexec nginx -e stderr -c /etc/echo.conf\n",  # without the arguments
+    "usr/bin/echo-server": ECHO_SERVER,
     "usr/bin/pause": "#!/bin/sh\ntrap exit TERM\nsleep infinity & wait\n",
 }
 
