@@ -98,7 +98,10 @@ def _check_policy(at: Field) -> Iterator[Result]:
     parsed = policies.parse_object(at, "default")
     yield from (_classify_warning(text, at) for text in policy_warnings(parsed.kind, parsed.document))
     if parsed.policy.host_specs:
-        text = "it needs hostFirewall.enabled, cannot deny the cluster's own traffic, and is rolled back if it cuts SSH"
+        text = (
+            "it needs hostFirewall.enabled, and is rolled back if it cuts SSH; "
+            "it cannot deny the cluster's own traffic, or that from a node to its own pods"
+        )
         yield Support.DIFFERENT, text, at
     rules = [rule for spec in parsed.policy.all_specs for rule in spec.rules]
     if any(rule.fqdns for rule in rules):

@@ -257,7 +257,8 @@ async def _open(session: Session, namespace: str, node: Node, role: Role) -> tup
 
 
 def _host_peer(node: Node, tcp_port: int) -> Peer:
-    return Peer(Role.NODE, tuple(filter(None, (node.ipv4, node.ipv6))), node.name, tcp_port=tcp_port)
+    addresses = tuple(filter(None, (node.ipv4, node.ipv6)))
+    return Peer(Role.NODE, addresses, node.name, tcp_port=tcp_port, has_host_firewall=node.has_host_firewall)
 
 
 async def clean_up(session: Session, namespace: str, nodes: Sequence[NodeName]) -> None:

@@ -36,6 +36,8 @@ class Peer:
     """TCP port on which a node or a server in the world responds; 0: there is none."""
     serves_applications: bool = False
     """The pod can send and answer DNS queries and HTTP requests."""
+    has_host_firewall: bool = False
+    """A host policy may deny the pings of pods to this node."""
 
     def __str__(self) -> str:
         match self.role:
@@ -102,8 +104,8 @@ def find_paths(ends: Sequence[Peer]) -> Iterator[ProbePath]:
     """Yield all paths to test, within and between nodes, in each IP family that both ends have.
 
     Clients try all ports of all servers; ``stranger`` pods and nodes try one port. Clients ping the
-    nodes, and exchange data over TCP with the other nodes. Clients and nodes both try the external
-    servers, so that a failure shows whether the fault is in the pod network.
+    nodes without a host firewall, and exchange data over TCP with the other nodes. Clients and
+    nodes both try the external servers, to show whether a fault is in the pod network.
     """
     for source in ends:
         for destination in ends:
@@ -136,8 +138,9 @@ def _ports_to_probe(source: Peer, destination: Peer) -> Sequence[tuple[ProbeProt
         case Role.CLIENT, Role.SERVER:
             return PROBE_PORTS
         case Role.CLIENT, Role.NODE:
-            # A host firewall must admit that port from other nodes, but not from its own pods.
-            return (ping, tcp) if destination.tcp_port and source.node != destination.node else (ping,)
+            pings = () if destination.has_host_firewall else (ping,)
+            # A firewall must admit that port from other nodes, but not from its own pods.
+            return (*pings, tcp) if destination.tcp_port and source.node != destination.node else pings
         case Role.CLIENT | Role.NODE, Role.WORLD:
             return (tcp if destination.tcp_port else ping,)
         case Role.STRANGER | Role.NODE, Role.SERVER:

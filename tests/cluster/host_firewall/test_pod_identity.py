@@ -70,6 +70,14 @@ async def test_host_policy_tells_pods_from_their_node_at_every_address(scene):
         ip(f"-n {scene.node.network}", [f"addr del {each}" for each in added])
 
 
+async def test_pods_can_ping_a_node_only_if_its_policy_allows_them(scene):
+    a, b, local = scene.pod("node1", "a"), scene.pod("node1", "b"), scene.pod("node2", "b")
+    scene.apply(host_policy(ingress=[{"fromEndpoints": apps("a")}]))
+    allowed, denied = ([(each, scene.node, 0, "icmp") for each in some] for some in ((a, scene.peer), (b, local)))
+    await expect(allowed, denied)
+    scene.cilia("connectivity", "test")
+
+
 def test_open_connections_to_another_node_survive_the_switch_both_ways(scene, configuration):
     client, listeners = scene.pod("node1", "a"), listen(scene.node, OPEN)
     while_on = connect(client, scene.node, listeners)

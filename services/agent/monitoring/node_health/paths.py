@@ -24,6 +24,7 @@ _DESCRIPTIONS: Final = {
     "pods": "on the pods' path",
     "node": "at the node's address",
 }
+_PROTOCOLS: Final = ("icmp", "tcp")
 POD_TO_POD, POD_TO_NODE, NODE_PORT = "pod-to-pod", "pod-to-node", "node-port"
 ENDPOINT_PATHS: Final = {
     POD_TO_POD: "from pod to pod",
@@ -59,7 +60,7 @@ def plan_probes(own: Node, peer: Node) -> list[Probe]:
         Probe(path, protocol, family, source, destinations[path, family])
         for (path, family), source in sources.items()
         if (path, family) in destinations
-        for protocol in ("icmp", "tcp")
+        for protocol in _PROTOCOLS
     ]
 
 
@@ -76,11 +77,12 @@ def plan_endpoint_probes(own: Node, peer: Node, *, node_port_from: str) -> list[
         if pods not in sources or pods not in destinations:
             continue
         source = endpoint_address(sources[pods])
-        targets = {POD_TO_POD: endpoint_address(destinations[pods])}
-        if nodes in sources and nodes in destinations:
-            targets[POD_TO_NODE] = destinations[nodes]
-        probes += [Probe(path, each, family, source, to) for path, to in targets.items() for each in ("icmp", "tcp")]
-        if node_port_from and POD_TO_NODE in targets:
+        probes += [Probe(POD_TO_POD, each, family, source, endpoint_address(destinations[pods])) for each in _PROTOCOLS]
+        if nodes not in sources or nodes not in destinations:
+            continue
+        to_node = ("tcp",) if peer.has_host_firewall else _PROTOCOLS  # a host policy may deny the pings of pods
+        probes += [Probe(POD_TO_NODE, each, family, source, destinations[nodes]) for each in to_node]
+        if node_port_from:
             client = source if node_port_from == "pods" else sources[nodes]
             probes.append(Probe(NODE_PORT, "tcp", family, client, destinations[nodes]))
     return probes

@@ -115,7 +115,8 @@ def _between_nodes(config: Config, around: Surroundings) -> Iterator[GuardedFlow
     # A health endpoint looks like any other pod to a node whose policy does not select it.
     yield from _flows("health probes", BOTH, filter(None, (config.health.port, config.health.node_port)), [NODES, PODS])
     for protocol, kind in ECHO_REQUESTS.items():
-        yield from _flows("health probes", BOTH, [kind], [NODES, PODS], protocol)
+        yield from _flows("health probes", BOTH, [kind], [NODES], protocol)
+        yield from _flows("health probes", OUT, [kind], [PODS], protocol)
 
 
 def _underlay(around: Surroundings) -> Iterator[GuardedFlow]:

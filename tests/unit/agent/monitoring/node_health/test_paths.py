@@ -58,6 +58,11 @@ def test_health_endpoint_probes_use_first_address_of_pod_cidr(client: str, sourc
     }
 
 
+def test_health_endpoint_does_not_ping_a_node_with_the_host_firewall() -> None:
+    probes = plan_endpoint_probes(node(1), replace(node(2), has_host_firewall=True), node_port_from="")
+    assert {probe.protocol for probe in probes if probe.path == "pod-to-node"} == {"tcp"}
+
+
 @pytest.mark.parametrize(
     ("failing", "state", "detail"),
     [
