@@ -18,6 +18,7 @@ from tests.kubernetes.connectivity.agent import describe_features, standing_in
 from tests.kubernetes.connectivity.images import COREDNS, TOOLS, load_stand_ins
 from tests.kubernetes.images import load_images
 from tests.kubernetes.scenarios.installation import Installation
+from tools.build import build_extension, build_objects
 from tools.tree import ROOT
 
 REPORTS: Final = ROOT / "build/connectivity"
@@ -75,6 +76,8 @@ PARTS: Final = {
 
 def install(cluster: KubernetesCluster) -> None:
     """Start the cluster, install Cilia with the tested features, and add a node without it."""
+    build_objects()
+    build_extension()
     cluster.up()
     load_images(cluster)
     cluster.kubectl("label", "nodes", "--all", f"{WITH_CILIA}=yes")
