@@ -153,10 +153,11 @@ class _Judge:
 
     def _check_local_policy(self, service: Field) -> Iterator[_Verdict]:
         """Report what ``Local`` breaks. Cilium's gateways run on every node, so it cannot there."""
-        if (text_at(service, "spec", "type"), text_at(service, "spec", "externalTrafficPolicy")) != (
-            "LoadBalancer",
-            "Local",
-        ):
+        kind, policy = text_at(service, "spec", "type"), text_at(service, "spec", "externalTrafficPolicy")
+        if (kind, policy) == ("NodePort", "Local"):
+            advice = "run one on each node that clients use, or set gatewayAPI.externalTrafficPolicy: Cluster"
+            yield Support.UNSUPPORTED, f"only the nodes with one of its pods serve its NodePorts; {advice}"
+        if (kind, policy) != ("LoadBalancer", "Local"):
             return
         if self._restricted:
             advice = "place its pods there with gateways.nodeSelector and gateways.tolerations"

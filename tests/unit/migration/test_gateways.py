@@ -24,6 +24,7 @@ FILES = {
         "networking.k8s.io/v1",
     ),
 }
+ON_NODE_PORTS = "{ingress.cilium.io/loadbalancer-mode: dedicated, ingress.cilium.io/service-type: NodePort}"
 FAULTS = [
     (
         "gateway.yaml",
@@ -31,6 +32,7 @@ FAULTS = [
         "infrastructure: {annotations: {lbipam.cilium.io/sharing-key: a}}, listeners",
         "cannot share",
     ),
+    ("ingress.yaml", "metadata: {", f"metadata: {{annotations: {ON_NODE_PORTS}, ", "serve its NodePorts"),
     ("route.yaml", "port: 80", "port: 81", "has no TCP port 81"),
     ("route.yaml", "port: 80", "port: 80, namespace: b", "RefNotPermitted"),
     ("route.yaml", "name: a, port", "name: b, port", "the Service default/b, was not found"),
