@@ -33,7 +33,7 @@ VALUES: Final = {
     "services.kubernetes.settings.exports": "true",  # the test routes to the blocks of the CiliumNodes
     "hostFirewall.enabled": "true",
     "ingressController.enabled": "true",
-    "gateways.replicas": "1",
+    "gateways.replicas": "2",  # only a node with a replica serves a gateway's NodePort
     "policyCIDRMatchMode": "nodes",
     "policySecrets": "{" + ",".join(f"{name}/*" for name in NAMESPACES) + "}",
     "services.policy.settings.shared_secret_namespaces": world.CA_NAMESPACE,

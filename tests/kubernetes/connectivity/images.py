@@ -35,7 +35,7 @@ http {
 }
 """
 ECHO_SERVER: Final = """#!/bin/sh
-sed "s/PORT/$PORT/" /etc/echo.conf >/tmp/echo.conf
+sed "s/PORT/${PORT:-8080}/" /etc/echo.conf >/tmp/echo.conf
 exec nginx -e stderr -c /tmp/echo.conf
 """
 FILES: Final = {
