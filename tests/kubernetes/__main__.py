@@ -67,6 +67,8 @@ def check_kubeadm(name: str, parts: list[str], *, keep: bool) -> list[str]:
             each.down()
 
 
+MOVE: Final = "from_cilium"
+"""The scenario of ``--cilium``. It is in no part, because it needs a build of Cilium."""
 PARTS: Final[dict[str, Callable[[KubernetesCluster], bool]]] = {
     "api": check_api,
     "workloads": partial(check_scenarios, "services pods exports hubble kube_proxy"),
@@ -132,7 +134,7 @@ def check_move(cluster: KubernetesCluster, cilium: Path, routing: str, *, keep: 
         load_images(cluster)
         load_cilium(cluster, cilium)
         os.environ.update(LABORATORY_CILIUM=str(cilium.resolve()), LABORATORY_ROUTING=routing)
-        return [] if check_scenarios("from_cilium", cluster) else ["the move from Cilium"]
+        return [] if check_scenarios(MOVE, cluster) else ["the move from Cilium"]
     finally:
         if not keep:
             cluster.down()

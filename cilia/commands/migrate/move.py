@@ -40,7 +40,7 @@ L2_LEASE_PREFIX: Final = "cilium-l2announce-"
 L2_FAILOVER_SECONDS: Final = 20.0
 """Time in which another node takes over an L2 announcement, with Cilium's default settings."""
 _EXAMPLES: Final = """\
-  kubectl drain node1 --ignore-daemonsets && cilia migrate node node1 && kubectl uncordon node1
+  cilia migrate node node1
   cilia migrate node node1 --back
 """
 

@@ -260,6 +260,7 @@ def test_every_subcommand_with_result_supports_json() -> None:
         "cilia config set",
         "cilia endpoint delete",
         "cilia endpoint join",
+        "cilia migrate node",
         "cilia node delete",
         "cilia node drain",
         "cilia node undrain",

@@ -10,6 +10,7 @@ from cilia import __version__, find_commit
 from cilia.contracts.builds import Build, group_by_build
 from cilia.contracts.principals import SERVICES
 from cilia.contracts.replicas import ReplicaStatus
+from cilia.contracts.tables import Node
 from tests.unit.commands.fake_cluster import UNAVAILABLE
 
 NEW = Build("0.2.0", "1234abcd")
@@ -51,7 +52,7 @@ def test_versions_of_5000_agents_are_grouped_without_querying_agents(running):
 
 
 def test_cilia_version_shows_agent_versions_as_unknown_if_ipam_omits_them(running):
-    running.tables["nodes"] = {"n1": None, "n2": None}
+    running.tables["nodes"] = {name: Node(name, "192.0.2.1") for name in ("n1", "n2")}
     assert ["agent", "unknown", "unknown", "2", "n1,n2"] in running.run("version", "--cluster", "shop").table
 
 

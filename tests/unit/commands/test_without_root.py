@@ -18,7 +18,7 @@ from tools.tree import ROOT
 NOBODY = ("setpriv", "--reuid=65534", "--inh-caps=+dac_read_search", "--ambient-caps=+dac_read_search")
 ON_FILES_ALONE = {"completion", "version", "restore", "validate", "policy validate", "policy verdicts", "policy test"}
 ON_FILES_ALONE |= {"secret apply", "secret create"}  # their examples fail on the files, before they connect
-BY_KUBECTL = {"install", "upgrade", "uninstall", "migrate check", "migrate cleanup"}
+BY_KUBECTL = {"install", "upgrade", "uninstall", "migrate check", "migrate cleanup", "migrate node", "migrate status"}
 
 
 def print_those_that_need_no_root() -> None:

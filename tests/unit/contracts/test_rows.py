@@ -27,6 +27,7 @@ from cilia.contracts.egress import EgressNode, EgressPolicy, EgressSelector, Gat
 from cilia.contracts.host_policy import HostAssignment, Part
 from cilia.contracts.ids import EndpointId, Identity, NodeName
 from cilia.contracts.mesh import Cluster
+from cilia.contracts.node_config import Override
 from cilia.contracts.pod_names import PodNames
 from cilia.contracts.pod_pools import PoolChoice
 from cilia.contracts.redirects import Redirect, RedirectPort
@@ -94,6 +95,7 @@ LAYOUTS: dict[type[Struct], tuple[str, ...]] = {
     ),
     WireguardKey: ("slot", "public_key", "port", "since_ns"),
     Machine: ("labels", "pod_cidrs", "name"),
+    Override: ("setting", "value", "source"),
     WorkloadKey: ("node", "namespace", "name"),
     Workload: ("uid", "labels", "namespace_labels", "service_account", "named_ports", "pools", "is_ready", "owner"),
     Staleness: ("since_ns", "dead_after_seconds"),

@@ -2,7 +2,7 @@
 
 import pytest
 
-from tests.kubernetes.__main__ import PARTS, SCENARIOS
+from tests.kubernetes.__main__ import MOVE, PARTS, SCENARIOS
 from tools.suites.catalog import SUITES, InCi, Suite
 from tools.suites.membership import problems
 from tools.suites.schedule import CI_MINUTES
@@ -19,6 +19,7 @@ def test_kubernetes_test_suites_together_run_every_scenario():
     commands = " ".join(suite.command for suite in SUITES if "tests.kubernetes" in suite.command)
     assert [part for part in PARTS if part not in commands] == []
     named = [name for part in PARTS.values() for names in getattr(part, "args", ()) for name in names.split()]
+    named.append(MOVE)
     assert sorted(f"test_{name}.py" for name in named) == sorted(path.name for path in SCENARIOS.glob("test_*.py"))
 
 
