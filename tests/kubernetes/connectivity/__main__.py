@@ -90,7 +90,7 @@ def install(cluster: KubernetesCluster) -> None:
 
 
 def run_part(cluster: KubernetesCluster, name: str, given: argparse.Namespace) -> bool:
-    """Run one part, and tell whether all its tests pass."""
+    """Run one part, and return True if all its tests pass."""
     part = PARTS[name]
     describe_features(cluster, cluster.directory / "connectivity", ingress=part.ingress)
     flags = FLAGS | {"test-concurrency": part.at_once, "junit-file": REPORTS / f"{name}.xml"}
