@@ -116,8 +116,9 @@ async def _connect_with_retry(client: Link, bus: Bus, config: BusConfig, name: s
 
 async def _connect(client: Link, bus: Bus, config: BusConfig, name: str) -> None:
     def choose_server(servers: list[Any], info: object) -> tuple[Any, float]:
-        return next_server(servers, info, client.spread.seconds(bus.known_nodes, asyncio.get_running_loop().time()))
+        return next_server(servers, info, client.spread_seconds())
 
+    client.count_nodes = lambda: bus.known_nodes
     await client.connect(
         list(config.urls),
         name=name,

@@ -1,7 +1,9 @@
 """Extends the NATS client so that it survives credential rotation and hung servers."""
 
 import asyncio
+import random
 import ssl
+from collections.abc import Callable
 from contextlib import suppress
 from pathlib import Path
 from typing import Any, Final
@@ -38,6 +40,8 @@ class Link(Client):  # type: ignore[misc]
         self._credentials = Credentials(tls) if tls else None
         self._tries_both_orders = isinstance(tls, TlsFiles)
         self.spread = ReconnectSpread()
+        self.count_nodes: Callable[[], int] = lambda: 0
+        self._has_tried = self._has_connected = False
         self._address = ""
         self._causes: dict[tuple[str, bool], str] = {}
         """Server and order of the handshake -> why the latest attempt failed."""
@@ -49,6 +53,10 @@ class Link(Client):  # type: ignore[misc]
         """Why the attempts since the last connection have failed; empty if none has."""
         return "; ".join(sorted(set(self._causes.values())))
 
+    def spread_seconds(self) -> float:
+        """Return the maximum random delay before the next attempt to connect."""
+        return self.spread.seconds(self.count_nodes(), asyncio.get_running_loop().time())
+
     def announced_servers(self) -> list[str]:
         """Return the servers that the client has learnt from other servers, as ``host:port``."""
         return [each.uri.netloc.rpartition("@")[2] for each in self._server_pool if each.discovered]
@@ -58,6 +66,9 @@ class Link(Client):  # type: ignore[misc]
         self._causes[attempt] = f"{self._address}: {cause}" if self._address else cause
 
     async def _connect_to_server(self, s: Srv) -> None:
+        if self._has_tried and not self._has_connected:  # nats-py asks for a delay only when it reconnects
+            await asyncio.sleep(random.uniform(0.0, self.spread_seconds()))
+        self._has_tried = True
         try:
             await self._open_transport(s)
         except (OSError, nats.errors.Error) as error:
@@ -168,6 +179,7 @@ class Link(Client):  # type: ignore[misc]
         self.options["connect_timeout"] = allowed = self._handshake_seconds.get(attempt, usual)
         try:
             await super()._process_connect_init()
+            self._has_connected = True
             self._causes.clear()
             self._handshake_seconds.clear()
         except BaseException as error:

@@ -63,6 +63,7 @@ class RecoverySubsystem(Subsystem):
         self._directory, self._node, self._bus, self._published = directory, node, node.bus, published
         self._bus.checkpoint = self._offered = _read(directory / CHECKPOINT_FILE, Checkpoint)
         self._known = _read(directory / SOURCES_FILE, _SavedState)
+        self._bus.known_nodes = len(self._known.nodes)  # if all agents start at once, the table is late
         self._on_cilium: set[NodeName] = set()
         """Nodes without an agent, for which no recovery must wait."""
         self._shares_names = False

@@ -39,3 +39,10 @@ async def test_checkpoint_is_saved_late_only_if_it_merely_advances_in_a_large_cl
     await asyncio.sleep(8)
     assert is_saved()
     await end(task)
+
+
+def test_restarted_agent_spreads_its_connections_by_the_saved_number_of_nodes(tmp_path: Path) -> None:
+    (tmp_path / SOURCES_FILE).write_bytes(msgspec.json.encode({"nodes": ["a", "b", "c"]}))
+    node = MagicMock()
+    RecoverySubsystem(tmp_path, node, (), {})
+    assert node.bus.known_nodes == 3
