@@ -28,7 +28,7 @@ from cilia.contracts.distribution import Beacon, SnapshotRequest
 from cilia.contracts.ids import Incarnation
 from cilia.contracts.ipam import RegisterNode
 from cilia.contracts.subjects import EVERY_SHARD
-from cilia.contracts.tables import ADDRESSES, NODES, RESOLVED
+from cilia.contracts.tables import ADDRESSES, RESOLVED
 from cilia.table.resync import ResyncSchedule
 from cilia.table.shards import ResyncReason
 
@@ -84,6 +84,8 @@ class Agent:
         """Table -> the number of its latest request, and the next part of the response."""
         self._schedule = ResyncSchedule(shared.random)
         self._requests = 0
+        self._has_tried = False
+        """Only the first attempt to connect after a start is not spread."""
         self.spread = ReconnectSpread()
         self._connection = Connection(self._receive, self._count_error)
 
@@ -106,7 +108,7 @@ class Agent:
         """Lose the connection and all tables."""
         tables = self._interests.shards.keys() & self._shared.beacons.keys()
         self._stale = dict.fromkeys((REGISTRATION, *tables), ResyncReason.NEW)
-        self._positions, self._expected = {}, {}
+        self._positions, self._expected, self._has_tried = {}, {}, False
         self._servers = [*map(_Server, CLIENT_PORTS)]
         self._connection.abort()
 
@@ -130,7 +132,7 @@ class Agent:
     async def _connect(self) -> None:
         loop, shared, seconds = asyncio.get_running_loop(), self._shared, float(DEFAULT_CONNECT_TIMEOUT)
         while True:
-            nodes = shared.nodes if self._has(NODES.name) else 0
+            nodes, self._has_tried = shared.nodes * self._has_tried, True
             server, delay = next_server(self._servers, None, self.spread.seconds(nodes, time.monotonic()))
             await asyncio.sleep(delay)
             self._connection = Connection(self._receive, self._count_error)

@@ -32,6 +32,8 @@ from cilia.table.beacons import IDLE_BEACON_SECONDS
 
 STORM_SECONDS: Final = 60.0
 """A storm is observed for at most this long."""
+RESTART_SECONDS: Final = 420.0
+"""The same if all agents restart. They then load every table."""
 CONNECT_SECONDS: Final = 120.0
 """Agents that are not connected by then stay on the shared connection, and out of the storms."""
 CONNECTING: Final = 32
@@ -62,7 +64,8 @@ class Storms:
             async with self._cluster.bus.subscribed(f"{ROOT}.beacon.*", self._keep_beacon):
                 if await phases.run("connect_agents", self._connect()):
                     for name, cause in causes.items():
-                        await phases.run(name, self._measure(f"storm.{name}", cause), 2 * STORM_SECONDS)
+                        seconds = RESTART_SECONDS if cause == self._restart_agents else STORM_SECONDS
+                        await phases.run(name, self._measure(f"storm.{name}", cause, seconds), seconds + STORM_SECONDS)
                     await phases.run("memory_after_storms", memory(self._cluster, "after_storms."))
         finally:
             self._simulated.connections.clear()
@@ -122,7 +125,7 @@ class Storms:
         for agent in self._agents:
             agent.restart()
 
-    async def _measure(self, name: str, cause: Callable[[], Awaitable[None]]) -> Figures:
+    async def _measure(self, name: str, cause: Callable[[], Awaitable[None]], max_seconds: float) -> Figures:
         cluster, witness = self._cluster, Witness(self._cluster, self._pods)
         unsettled, pids, before = sum(bool(each.lacking) for each in self._agents), cluster.pids(), cluster.cpu()
         yield figure(f"{name}.unsettled_before", "agents", unsettled)
@@ -133,7 +136,7 @@ class Storms:
         async with running(witness.create_pods()):
             await cause()
             async with running(witness.watch(began)):
-                while not history or (history[-1][0] < STORM_SECONDS and (history[-1][1] or not witness.is_done)):
+                while not history or (history[-1][0] < max_seconds and (history[-1][1] or not witness.is_done)):
                     await asyncio.sleep(POLL_SECONDS)
                     lacking = Counter(what for each in self._agents for what in each.lacking)
                     history.append((time.monotonic() - began, lacking))
