@@ -205,7 +205,7 @@ class RealisationLedger:
         Raises:
             OverflowError: An identity or a sequence number is out of range.
         """
-        node = self._nodes.setdefault(ack.node, Sequences())
+        node = self._nodes.get(ack.node) or self._nodes.setdefault(ack.node, Sequences())
         node.latest_ns = max(node.latest_ns, ack.realised_ns)
         now = ack.subjects
         own = {each: now[each] for each in now if each != SHARED_RULES} if SHARED_RULES in now else now
@@ -217,7 +217,9 @@ class RealisationLedger:
         for revision, subjects in reversed(self._timed_subjects.items()):
             if revision <= oldest:
                 break
-            if any(before.get(each, 0) < revision <= now[each] for each in filter(subjects.__contains__, now)):
+            if subjects.isdisjoint(now):
+                continue
+            if any(before.get(each, 0) < revision <= now[each] for each in subjects.intersection(now)):
                 times = self._times[revision]
                 times[ack.node] = max(times.get(ack.node, 0), ack.realised_ns)
 

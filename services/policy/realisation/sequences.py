@@ -13,6 +13,8 @@ from cilia.contracts.ids import Identity, Revision
 
 SPARE_SUBJECTS: Final = 32
 """Subjects kept without a known endpoint, because an acknowledgement can precede the endpoint."""
+FEW_SUBJECTS: Final = 32
+"""Up to this many subjects are updated in place, which is faster than rebuilding the arrays."""
 
 
 class Subjects:
@@ -54,7 +56,7 @@ class Sequences:
     def advance(
         self, sequences: Mapping[Identity, Revision], present: Callable[[], Set[Identity]]
     ) -> dict[Identity, Revision]:
-        """Store the sequences that are newer, and return all previous sequences.
+        """Store the sequences that are newer, and return the previous sequences of these subjects.
 
         Args:
             present: Returns the subjects with endpoints on the node. Others are forgotten later.
@@ -62,20 +64,32 @@ class Sequences:
         Raises:
             OverflowError: A number is out of range. Nothing was stored.
         """
+        if len(sequences) <= FEW_SUBJECTS and -1 not in (places := [*map(self._find, sequences)]):
+            return self._advance_in_place(sequences, places)
         before = kept = self.by_subject()
         if not before.keys() >= sequences.keys() and len(before) > len(here := present()) + 2 * SPARE_SUBJECTS:
             spare = nlargest(SPARE_SUBJECTS, before.keys() - here, key=before.__getitem__)
             kept = {subject: before[subject] for subject in before.keys() & {*here, *spare, *sequences}}
         now = kept | {subject: sequence for subject, sequence in sequences.items() if sequence > kept.get(subject, 0)}
-        self._subjects, self._sequences = array("I", list(now)), array("Q", list(now.values()))
-        return before
+        subjects = sorted(now)
+        self._subjects, self._sequences = array("I", subjects), array("Q", [now[each] for each in subjects])
+        return {subject: before[subject] for subject in sequences.keys() & before.keys()}
+
+    def _advance_in_place(self, sequences: Mapping[Identity, Revision], places: list[int]) -> dict[Identity, Revision]:
+        before = [*map(self._sequences.__getitem__, places)]
+        for place, sequence in zip(places, array("Q", map(max, before, sequences.values())), strict=True):
+            self._sequences[place] = sequence
+        return cast("dict[Identity, Revision]", dict(zip(sequences, before, strict=True)))
 
     def get(self, subject: Identity) -> int:
         """Return a subject's sequence, or 0. For many subjects, :meth:`by_subject` is faster."""
-        try:
-            return self._sequences[self._subjects.index(subject)]
-        except ValueError:
-            return 0
+        place = self._find(subject)
+        return self._sequences[place] if place >= 0 else 0
+
+    def _find(self, subject: Identity) -> int:
+        """Return a subject's index in the sorted array, or -1."""
+        place = bisect_left(self._subjects, subject)
+        return place if place < len(self._subjects) and self._subjects[place] == subject else -1
 
     def by_subject(self) -> dict[Identity, Revision]:
         """Return the sequences of all subjects that the node has acknowledged."""

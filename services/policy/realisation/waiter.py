@@ -70,8 +70,12 @@ class RevisionWaiter:
         try:
             async with asyncio.timeout(min(max(request.timeout_seconds, 0.0), MAX_SECONDS)):
                 await self.reach(revision)
-                while not ((progress := await self.progress(revision, excused)).complete and await self._is_current()):
-                    late = list(progress.stragglers)
+                while True:
+                    if not (late := await self._find_late(revision, excused)):
+                        progress = await self.progress(revision, excused)
+                        if progress.complete and await self._is_current():
+                            return progress
+                        late = list(progress.stragglers)
                     have_to_prove = not self.ledger.unproven.isdisjoint(late)
                     if have_to_prove or not await self._wait_for_nodes(late, has_realised, POLL_AFTER_SECONDS):
                         await self._poll_nodes(late, revision, on_stuck)
@@ -79,13 +83,17 @@ class RevisionWaiter:
             progress = await self.progress(revision, excused)
             known = {node: reasons[node] for node in progress.stragglers if reasons.get(node)}
             return replace(progress, complete=False, reasons=summarize_reasons(known))
-        return progress
+
+    async def _find_late(self, revision: Revision, excused: Set[NodeName]) -> list[NodeName]:
+        """Return the stragglers of :meth:`progress`, without the cost of describing all nodes."""
+        late = await run_sliced(self.ledger.find_lagging_nodes(revision), is_short=True)
+        return sorted((late | self.ledger.unproven) - excused)
 
     async def stragglers(self, timeout_seconds: float) -> tuple[NodeName, ...]:
         """Return the nodes that lack the newest revision after a wait."""
         ledger, deadline = self.ledger, asyncio.get_running_loop().time() + timeout_seconds
         revision, time_slice = ledger.newest, TimeSlice(is_short=True)
-        late = sorted(await run_sliced(ledger.find_lagging_nodes(revision), is_short=True) | ledger.unproven)
+        late = await self._find_late(revision, frozenset())
         is_proven = partial(ledger.is_confirmed, revision=revision)
         with suppress(TimeoutError):
             async with asyncio.timeout_at(deadline):

@@ -18,7 +18,7 @@ def test_policy_ack_tracker_keeps_newest_revision_per_identity(
 ) -> None:
     kept, model = Sequences(), dict[Identity, Revision]()
     for subject, sequence in history:
-        assert kept.advance({subject: sequence}, set) == model
+        assert kept.advance({subject: sequence}, set) == {each: model[each] for each in model.keys() & {subject}}
         model[subject] = max(sequence, model.get(subject, Revision(0)))
     assert kept.by_subject() == model
     assert set(Subjects(asked)) == asked
@@ -32,6 +32,14 @@ def test_policy_ack_tracker_rejects_out_of_range_identity_without_side_effects(s
         kept.advance({Identity(subject): Revision(1)}, set)
     assert kept.advance({Identity(7): Revision(1)}, set) == {}
     assert kept.by_subject() == {7: 1}
+
+
+def test_policy_ack_tracker_rejects_out_of_range_revision_without_side_effects() -> None:
+    kept = Sequences()
+    kept.advance({7: 1, 8: 1}, set)
+    with pytest.raises(OverflowError):
+        kept.advance({7: 2, 8: 1 << 64}, set)
+    assert kept.by_subject() == {7: 1, 8: 1}
 
 
 def test_policy_ack_tracker_prunes_identities_that_left_node() -> None:
