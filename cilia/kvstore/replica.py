@@ -45,6 +45,10 @@ class Reset:
             return self.records.below(prefix)
         return (record for record in self.records if record.key.startswith(prefix))
 
+    def events_below(self, prefix: str) -> Iterator[Event]:
+        """Return the records of :meth:`below` as writes."""
+        return (Event(record, removed=False) for record in self.below(prefix))
+
 
 @dataclass(frozen=True, slots=True)
 class Changes:
@@ -53,6 +57,10 @@ class Changes:
     previous: int
     revision: int
     events: tuple[Event, ...]
+
+    def events_below(self, prefix: str) -> Iterator[Event]:
+        """Return the events whose keys begin with ``prefix``."""
+        return (event for event in self.events if event.key.startswith(prefix))
 
 
 async def replicate(

@@ -250,6 +250,4 @@ class Mirror:
 
 
 def _written_records(step: Reset | Changes, prefix: str) -> Iterator[Record]:
-    if isinstance(step, Reset):
-        return step.below(prefix)
-    return (each.record for each in step.events if not each.removed and each.key.startswith(prefix))
+    return (each.record for each in step.events_below(prefix) if not each.removed)

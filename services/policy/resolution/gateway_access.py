@@ -32,7 +32,7 @@ class GatewayAccess:
             written = dict.fromkeys(prefix + gateway for gateway in self.records)
             written |= {each.key: each.value for each in step.below(prefix)}
         else:
-            written = {e.key: None if e.removed else e.record.value for e in step.events if e.key.startswith(prefix)}
+            written = {e.key: None if e.removed else e.record.value for e in step.events_below(prefix)}
             if self.records and any(each.key == keys.secrets_version for each in step.events):
                 self.changed.set()
         for key, value in written.items():

@@ -49,7 +49,7 @@ class GatewayBackends:
     def apply(self, step: Reset | Changes, keys: Keys) -> None:
         """Apply a step of etcd. An unreadable record is written again at its agent's next call."""
         prefix, records = backends_keys(keys), {} if isinstance(step, Reset) else self.records
-        written = [each for each in step.events if each.key.startswith(prefix)]
+        written = list(step.events_below(prefix))
         if not written and not isinstance(step, Reset):
             return
         records = dict(records)  # the engine's thread may be reading them

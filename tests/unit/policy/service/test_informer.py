@@ -10,6 +10,7 @@ from cilia.contracts.identities import PREFIX_SCOPE
 from cilia.contracts.ids import Identity, Revision
 from cilia.contracts.policies import ApplyPolicies, ChangeAction, DeletePolicies
 from cilia.errors import Refused, Unavailable
+from cilia.kvstore.listing import Listing
 from services.policy.changes.errors import TooManyEntries
 from tests.fakes.clock import in_fake_time, settle
 from tests.unit.policy.service.changes_of import endpoint, identity, key, outsiders, policy
@@ -223,3 +224,12 @@ async def test_policy_explain_waits_for_requested_revision_until_timeout() -> No
         assert explained.revision >= changed.revision
         with pytest.raises(Unavailable, match=f"not processed etcd revision {changed.revision + 99} yet"):
             await one.informer.explain(ExplainFlow(*ends, "80/TCP", Revision(changed.revision + 99)))
+
+
+@in_fake_time
+async def test_policy_replica_decodes_all_records_only_once_when_it_starts(monkeypatch: pytest.MonkeyPatch) -> None:
+    """A second pass over a million pods would block the event loop for seconds."""
+    passes, read_all = [], Listing.__iter__
+    monkeypatch.setattr(Listing, "__iter__", lambda listing: passes.append(listing) or read_all(listing))
+    async with replica(small_cluster()):
+        assert len(passes) == 1
