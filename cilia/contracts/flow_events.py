@@ -370,6 +370,10 @@ class FlowBatch(Message, frozen=True):
     """
     problem: str = ""
     """Why the agent refuses a named stream."""
+    columns: bytes = b""
+    """If it is not empty, it replaces ``flows``. It is used only while all observers of a stream
+    set ``accepts_columns``.
+    """
 
 
 class PeerFilter(Message, frozen=True, omit_defaults=True):
@@ -475,6 +479,10 @@ class ObserveFlows(Message, frozen=True, omit_defaults=True):
     name: str = ""
     """If set, the flows are sent on ``flow.<node>.json-<name>``, and are never compressed. A name
     has lowercase letters, digits and ``-``, and at most 63 characters.
+    """
+    accepts_columns: bool = False
+    """The observer reads large batches with ``cilia.flows.observation.decode_batch``, which unpacks
+    their ``columns``. It has no effect on a stream with a ``name``.
     """
 
     @property

@@ -12,12 +12,15 @@ from msgspec.structs import replace
 from cilia.bus import Bus
 from cilia.contracts.flow_events import FlowBatch, ObserveFlows
 from cilia.errors import Unavailable
+from cilia.flows.columns import pack_flows, unpack_flows
 
 log = logging.getLogger(__name__)
 
 ANNOUNCE_SECONDS: Final = 1.0
 MIN_COMPRESS_BYTES: Final = 2048
 """Batches of at least this size are compressed, typically to a sixth."""
+MIN_COLUMN_FLOWS: Final = 96
+"""Number of flows from which columns take less time than JSON."""
 MAX_BATCH_BYTES: Final = 4 << 20
 """Maximum size of a batch after decompression."""
 
@@ -47,8 +50,10 @@ async def announce_filters(bus: Bus, wanted: Callable[[], ObserveFlows]) -> None
         now = clock()
 
 
-def encode_batch(batch: FlowBatch) -> bytes:
-    """Encode a batch as JSON, and compress it with zlib if it is large."""
+def encode_batch(batch: FlowBatch, *, allows_columns: bool = False) -> bytes:
+    """Encode a batch as JSON. A large batch gets columns, or else is compressed with zlib."""
+    if allows_columns and len(batch.flows) >= MIN_COLUMN_FLOWS:
+        return msgspec.json.encode(replace(batch, flows=(), columns=pack_flows(batch.flows)))
     payload = msgspec.json.encode(batch)
     return zlib.compress(payload, 1) if len(payload) >= MIN_COMPRESS_BYTES else payload
 
@@ -61,6 +66,9 @@ def decode_batch(payload: bytes) -> FlowBatch:
     """
     try:
         text = payload if payload.startswith(b"{") else zlib.decompressobj().decompress(payload, MAX_BATCH_BYTES)
-        return _decoder.decode(text)
+        batch = _decoder.decode(text)
+        if not batch.columns:
+            return batch
+        return replace(batch, flows=unpack_flows(batch.columns, MAX_BATCH_BYTES), columns=b"")
     except (zlib.error, UnicodeDecodeError, RecursionError) as error:
         raise msgspec.DecodeError(str(error)) from error

@@ -126,7 +126,7 @@ async def observe(bus: Bus, wanted: ObserveFlows, into: Backlog | None = None) -
     def announcement() -> ObserveFlows:
         rate = max(1, min(wanted.rate, FLOWS_PER_SECOND // max(1, len(senders))))
         senders.clear()
-        return replace(wanted, rate=rate)
+        return replace(wanted, rate=rate, accepts_columns=not wanted.name)
 
     subscription = await bus.subscribe(bus.subjects.flow(wanted.stream), deliver)
     try:

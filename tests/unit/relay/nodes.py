@@ -14,7 +14,6 @@ from cilia.contracts.flow_events import AgentRun, Flow, FlowStatus, ObserveFlows
 from cilia.contracts.ids import NodeName
 from cilia.contracts.messages import Empty
 from cilia.contracts.tables import Node
-from cilia.flows.observation import encode_batch
 from cilia.relay.agents import ClusterAgents
 from cilia.relay.live import in_background
 from cilia.relay.notifications import Item
@@ -85,7 +84,9 @@ class FakeNode:
             self.see(0)
             for stream, batch in self.observers.take_batches():
                 if self.bus.connected and not self.hangs:
-                    await self.bus.publish(self.bus.subjects.flow(stream, self.name), encode_batch(batch))
+                    await self.bus.publish(
+                        self.bus.subjects.flow(stream, self.name), self.observers.encode(stream, batch)
+                    )
 
     async def _recall(self, request: RecallFlows) -> RecalledFlows:
         await asyncio.sleep(3600 if self.hangs else self.answer_seconds)

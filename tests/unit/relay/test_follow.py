@@ -186,3 +186,18 @@ async def test_flow_ring_buffer_losses_before_subscription_are_not_reported() ->
             nodes[0].bus.reconnect()
             await asyncio.sleep(2)
     assert [loss.count for loss in only(Loss, items)] == [1]
+
+
+@in_fake_time
+async def test_followers_get_all_flows_while_an_observer_without_columns_joins_their_stream() -> None:
+    async with running_nodes() as nodes, nodes.following() as items:
+        await asyncio.sleep(1)
+        payloads = []
+        await nodes.bus.subscribe_inline(nodes.bus.subjects.flow(ALL.stream), lambda each: payloads.append(each.data))
+        for _ in range(2):
+            nodes[0].see(200)
+            await asyncio.sleep(1)
+            await nodes.bus.publish(nodes.bus.subjects.observe(), b"{}")
+            await asyncio.sleep(1)
+    assert [each[:1] for each in payloads] == [b"{", b"x"]  # columns, and then zlib
+    assert items == [LiveStart(tuple(nodes.rows)), nodes[0].seen[:200], nodes[0].seen[200:]]

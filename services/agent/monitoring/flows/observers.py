@@ -24,6 +24,7 @@ from cilia.contracts.flow_events import NAMED_STREAM, AgentRun, Flow, FlowBatch,
 from cilia.contracts.ids import NodeName
 from cilia.contracts.names import LABEL_IN_WORDS, is_label
 from cilia.errors import Refused
+from cilia.flows.observation import encode_batch
 from cilia.flows.selection import size_problem
 from cilia.rpc.decoding import RequestDecoder
 from services.agent.monitoring.flows.stream import Stream
@@ -188,21 +189,34 @@ class Observers:
             self._lapsed = dict([*self._lapsed.items(), *lapsed.items()][-MAX_STREAMS:])
         return self._streams
 
-    def take_batches(self) -> list[tuple[str, FlowBatch]]:
-        """Remove and return the pending batches, each with its stream's name."""
+    def take_batches(self, *, expects_more: bool = False) -> list[tuple[str, FlowBatch]]:
+        """Remove and return the pending batches, each with its stream's name.
+
+        Args:
+            expects_more: Another call follows soon, so batches that have room may wait for it.
+        """
         if not (self._streams or self._refused):
             return []
         now, of_packets, with_layer7 = self._clock(), cache(self._unshown), cache(self.unshown_with_layer7)
         taken = []
         for name, stream in self.streams().items():
-            unshown = with_layer7() if stream.wanted.wants_layer7 else of_packets()
-            while (batch := stream.take(self._node, now, unshown, self._unix_ns())) is not None:
+            while not (expects_more and stream.is_filling(now)):
+                unshown = with_layer7() if stream.wanted.wants_layer7 else of_packets()
+                if (batch := stream.take(self._node, now, unshown, self._unix_ns())) is None:
+                    break
                 taken.append((name, batch))
         taken += [
             (name, FlowBatch(self._node, (), is_refused=True, problem=why)) for name, why in self._refused.items()
         ]
         self._refused.clear()
         return taken
+
+    def encode(self, name: str, batch: FlowBatch) -> bytes:
+        """Encode a batch in a format that all observers of its stream can read."""
+        if name.startswith(NAMED_STREAM):
+            return msgspec.json.encode(batch)
+        stream = self._streams.get(name)
+        return encode_batch(batch, allows_columns=stream is not None and stream.json_until < self._clock())
 
 
 def _has_same_filters(one: ObserveFlows, other: ObserveFlows) -> bool:

@@ -29,14 +29,13 @@ from cilia.bus import Bus
 from cilia.concurrency.notify import Broadcast, Signal, Wakeup, finishes_within
 from cilia.concurrency.time_slice import run_sliced
 from cilia.contracts.agent import LoopName, LoopStatus
-from cilia.contracts.flow_events import NAMED_STREAM, Flow, FlowBatch, FlowVerdict
+from cilia.contracts.flow_events import Flow, FlowBatch, FlowVerdict
 from cilia.contracts.ids import NodeName
 from cilia.datapath.clock import UnixClock
 from cilia.datapath.ring import DrainResult
 from cilia.diagnostics.metrics import counter
 from cilia.diagnostics.recent import LastEvent
 from cilia.errors import TooLarge, Unavailable
-from cilia.flows.observation import encode_batch
 from services.agent.monitoring.flows.dns_messages import read_messages
 from services.agent.monitoring.flows.dns_names import DnsCacheReader, DnsNames
 from services.agent.monitoring.flows.namer import EventNamer
@@ -359,8 +358,8 @@ class EventReader:
         self.counters.published_bytes += len(payload)
 
     async def _send_batches(self) -> None:
-        for stream, batch in self.observers.take_batches():
-            payload = msgspec.json.encode(batch) if stream.startswith(NAMED_STREAM) else encode_batch(batch)
+        for stream, batch in self.observers.take_batches(expects_more=bool(self._queue)):
+            payload = self.observers.encode(stream, batch)
             if (take := self.observers.local.get(stream)) is not None:
                 take(payload)
                 continue
@@ -370,5 +369,5 @@ class EventReader:
                 await self._bus.publish(self._bus.subjects.flow(stream, self._node), payload)
                 self.counters.published += len(batch.flows)
                 self.counters.published_bytes += len(payload)
-            except Unavailable as error:
+            except (TooLarge, Unavailable) as error:
                 log.debug("failed to publish flows, dropping them: %s", error)

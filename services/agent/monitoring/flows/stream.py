@@ -1,6 +1,7 @@
 """One flow subscription: filters and rate-limits flows, and counts those that it leaves out."""
 
 from collections.abc import Sequence
+from math import inf
 from typing import Final
 
 from msgspec.structs import replace
@@ -18,6 +19,8 @@ RATE_SECONDS: Final = 2.5
 """Time for which a requested rate overrides lower rates, because observers share streams."""
 MAX_SECONDS: Final = 30.0
 """Maximum lifetime of a subscription that is not renewed."""
+FILL_SECONDS: Final = 0.05
+"""Time for which a batch may wait to fill up, while the agent has more events in its queue."""
 COUNTS_SECONDS: Final = 1.0
 """Minimum interval between batches that contain only loss counts."""
 
@@ -44,6 +47,9 @@ class Stream:
         self._refilled = self._rated = now
         self.rate = wanted.rate
         self.began = self.ends = now
+        self.json_until = -inf
+        """Expiry of the last request from an observer that cannot read columns."""
+        self._batch_size = PLAIN_BATCH_FLOWS if wanted.name else BATCH_FLOWS
         self._position = StreamPosition(run, since_ns, 0, 0, 0, 0, (0, 0, 0))
         self._offered = self._sent_ns = 0
         self.owes_position = False
@@ -51,7 +57,10 @@ class Stream:
 
     def renew(self, wanted: ObserveFlows, now: float) -> None:
         """Extend the stream's lifetime and update its rate from a subscription request."""
-        self.ends = max(self.ends, now + min(wanted.seconds, MAX_SECONDS))
+        ends = now + min(wanted.seconds, MAX_SECONDS)
+        self.ends = max(self.ends, ends)
+        if not wanted.accepts_columns:
+            self.json_until = max(self.json_until, ends)
         self.owes_position |= wanted.wants_position
         if wanted.rate >= self.rate or now - self._rated > RATE_SECONDS:
             self.rate, self._rated = wanted.rate, now
@@ -97,6 +106,10 @@ class Stream:
         """Count flows that could not be produced because of a capacity limit."""
         self._skipped += count
 
+    def is_filling(self, now: float) -> bool:
+        """Return True if the next batch has room, and the previous batch is recent."""
+        return len(self._flows) < self._batch_size and now - self._reported_at < FILL_SECONDS
+
     def take(self, node: NodeName, now: float, unshown: tuple[int, int], unix_ns: int) -> FlowBatch | None:
         """Remove and return the next batch, or None if there is nothing to send."""
         self._tokens = min(self.rate, self._tokens + self.rate * (now - self._refilled))
@@ -105,7 +118,7 @@ class Stream:
         has_counts = (lost or limited or self._skipped) and now - self._reported_at >= COUNTS_SECONDS
         if not (self._flows or has_counts or self.owes_position):
             return None
-        size = PLAIN_BATCH_FLOWS if self.wanted.name else BATCH_FLOWS
+        size = self._batch_size
         batch = FlowBatch(node, tuple(self._flows[:size]), lost, limited, self._skipped, self._sent)
         self._sent += len(batch.flows)
         self._flows, self._skipped, self._reported, self._reported_at = self._flows[size:], 0, unshown, now

@@ -9,6 +9,8 @@ from contextlib import asynccontextmanager
 from functools import partial
 from typing import cast
 
+from msgspec.structs import replace
+
 from cilia.bus import Bus
 from cilia.contracts.agent_events import AgentEvents
 from cilia.contracts.calls import Call, Q, R
@@ -56,7 +58,7 @@ class LocalAgent:
 
         async def announce() -> None:
             while True:
-                self._observers.subscribe(wanted, stream)
+                self._observers.subscribe(replace(wanted, accepts_columns=True), stream)
                 await asyncio.sleep(ANNOUNCE_SECONDS)
 
         self._observers.local[stream] = partial(backlog.put, self._node.name)

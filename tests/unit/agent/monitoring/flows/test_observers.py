@@ -8,6 +8,7 @@ from cilia.contracts.flow_events import FlowBatch, FlowFilter, FlowVerdict, Obse
 from cilia.contracts.ids import NodeName
 from cilia.flows.observation import announce_filters, decode_batch, encode_batch
 from services.agent.monitoring.flows.observers import MAX_NAMED_STREAMS, MAX_STREAMS, Observers
+from services.agent.monitoring.flows.stream import FILL_SECONDS
 from tests.fakes.bus import Broker
 from tests.fakes.clock import end, in_fake_time, now, settle
 from tests.unit.agent.monitoring.flows.test_naming import event, named
@@ -133,3 +134,30 @@ async def test_agent_reports_invalid_filters_only_on_streams_whose_name_is_one_s
     assert (stream, batch.is_refused, observers.streams()) == ("json-mine", True, {})
     assert "filters[0].verdicts[0]" in batch.problem
     await end(running)
+
+
+def test_flow_stream_has_columns_only_while_all_its_observers_accept_them() -> None:
+    setting, batch = Setting(), FlowBatch(NODE, (named(event()),) * 200)
+
+    def renew_and_encode(**fields: str) -> bytes:
+        setting.observers.subscribe(wanted := ObserveFlows(accepts_columns=True, **fields))
+        return setting.observers.encode(wanted.stream, batch)
+
+    columns = encode_batch(batch, allows_columns=True)
+    assert renew_and_encode() == columns != encode_batch(batch)
+    setting.observers.subscribe(ObserveFlows(seconds=8))
+    setting.observers.subscribe(ObserveFlows(seconds=1))
+    for setting.now in (0.0, 4.0, 8.0):
+        assert renew_and_encode() == encode_batch(batch)
+    setting.now = 9.0
+    assert renew_and_encode() == columns
+    assert len(json.loads(renew_and_encode(name="mine"))["flows"]) == 200
+
+
+def test_flow_batch_with_room_waits_only_briefly_for_more_events() -> None:
+    setting = Setting()
+    setting.observers.subscribe(DROPS)
+    setting.observers.streams()[DROPS.stream].offer([named(event(2))])
+    assert setting.observers.take_batches(expects_more=True) == []
+    setting.now = FILL_SECONDS
+    assert [len(batch.flows) for _, batch in setting.observers.take_batches(expects_more=True)] == [1]

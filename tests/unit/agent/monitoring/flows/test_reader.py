@@ -14,6 +14,7 @@ from cilia.abi.structs import EVENT, Event
 from cilia.contracts.flow_events import Flow, FlowBatch, ObserveFlows
 from cilia.contracts.ids import NodeName
 from cilia.datapath.ring import DrainResult
+from cilia.errors import TooLarge
 from cilia.flows.observation import decode_batch
 from services.agent.monitoring.flows.reader import (
     BACKLOG_BYTES,
@@ -24,6 +25,7 @@ from services.agent.monitoring.flows.reader import (
     EventReader,
     Unreported,
 )
+from services.agent.monitoring.flows.stream import BATCH_FLOWS
 from tests.fakes.clock import in_fake_time
 from tests.unit.agent.monitoring.flows.test_naming import NAMES, event
 from tests.unit.agent.scripted_bus import ScriptedBus
@@ -129,12 +131,29 @@ async def test_datapath_events_are_published_in_order_as_enriched_flows(setting:
 
 
 @in_fake_time
-async def test_each_ring_buffer_read_is_published_as_one_flow_batch(setting: Setting) -> None:
+async def test_queued_ring_buffer_reads_are_published_in_full_flow_batches(setting: Setting) -> None:
     reader = setting.reader()
-    setting.ring.events.extend(events(*range(DRAIN_BATCH + 5)))
-    assert [reader.drain(), reader.drain(), reader.drain()] == [DRAIN_BATCH, 5, 0]
+    setting.ring.events.extend(events(*range(3 * DRAIN_BATCH + 5)))
+    assert [reader.drain() for _ in range(5)] == [DRAIN_BATCH] * 3 + [5, 0]
     await reader.deliver_flows()
-    assert [len(batch.flows) for batch in setting.batches()] == [DRAIN_BATCH, 5]
+    assert [len(batch.flows) for batch in setting.batches()] == [BATCH_FLOWS, DRAIN_BATCH + 5]
+
+
+@in_fake_time
+async def test_flow_batch_that_the_bus_refuses_as_too_large_leaves_a_gap_in_the_offsets(setting: Setting) -> None:
+    reader, errors, publish = setting.reader(), [TooLarge("flows", 2, 1)], setting.bus.publish
+
+    async def refuse_first(subject: str, payload: bytes) -> None:
+        if errors:
+            raise errors.pop()
+        await publish(subject, payload)
+
+    setting.bus.publish = refuse_first
+    setting.ring.events.extend(events(*range(BATCH_FLOWS + 1)))
+    while reader.drain():
+        pass
+    await reader.deliver_flows()
+    assert [(batch.offset, len(batch.flows)) for batch in setting.batches()] == [(BATCH_FLOWS, 1)]
 
 
 @in_fake_time
