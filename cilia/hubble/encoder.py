@@ -1,7 +1,7 @@
 """Serialises flow events quickly into Hubble's protobuf message GetFlowsResponse. No I/O.
 
-Flows that differ only in time, ID and ports share a *format*: the serialised response, with ``%b``
-in place of these values. Their varints are padded to a fixed width, so all lengths are constant.
+Flows that differ only in time, ID and ports share a *format*: the serialised start of the response.
+These values follow in fields of a fixed width (:mod:`.numbers`), so all lengths are constant.
 
 A new format is joined from parts, because the wire format allows fields in any order
 (https://protobuf.dev/programming-guides/encoding/). The parts are each end, the Service, the
@@ -10,10 +10,12 @@ client's field mask applied, and cached separately, because there are far more p
 pods. Each key has all values that its entry is made from, so no entry is ever out of date.
 """
 
+import struct
 from collections.abc import Callable, Container, Iterable, Sequence
 from functools import lru_cache
 from typing import Any, Final, NamedTuple
 
+import msgspec
 from google.protobuf.field_mask_pb2 import FieldMask
 from msgspec.structs import replace
 
@@ -21,18 +23,9 @@ from cilia.contracts.flow_events import DnsDetails, Flow, HttpDetails
 from cilia.contracts.ids import NodeName
 from cilia.flows.selection import FlowEnd
 from cilia.hubble.events import FlowEvent, Origin, events_of
-from cilia.hubble.flows import (
-    UUID_START,
-    VARIANTS,
-    Response,
-    endpoint_fields,
-    place_fields,
-    response_of,
-    service_fields,
-    uuid_digits,
-    uuid_end,
-)
+from cilia.hubble.flows import VARIANTS, Response, endpoint_fields, node_id, place_fields, response_of, service_fields
 from cilia.hubble.headers import WITH_PORTS
+from cilia.hubble.numbers import PORT_BYTES, RECORD_BYTES, RESPONSE_TIME_BYTES, ROW, make_records, record_layout
 from cilia.hubble.schema import Proto, message_class
 
 MAX_TEMPLATES: Final = 4096
@@ -54,58 +47,31 @@ def _varint(number: int) -> bytes:
     return encoded + _BYTE[number]
 
 
-def _wide_varint(number: int) -> bytes:
-    """Return a number below 2**35 as a varint of five bytes.
-
-    Each addition moves the bits above a group of seven up by one place.
-    """
-    number += number & -0x80
-    number += number & -0x8000
-    number += number & -0x80_0000
-    return (number + (number & -0x8000_0000) | 0x8080_8080).to_bytes(5, "little")
-
-
-@lru_cache(maxsize=4096)
-def _port_varint(port: int) -> bytes:
-    """Return a port as a varint of three bytes."""
-    port += port & -0x80
-    return (port + (port & -0x8000) | 0x8080).to_bytes(3, "little")
-
-
 def _tag(field: int) -> bytes:
     """Return the tag of a string or a message."""
     return _varint(field << 3 | 2)
 
 
 _common_varint = lru_cache(maxsize=4096)(_varint)
-_uuid_end = lru_cache(maxsize=4096)(uuid_end)
-_FIRST, _SECOND = b"\x08", b"\x10"
-"""Tags of the integer fields 1 and 2: seconds and nanoseconds, or the two ports."""
-_FLOW, _RESPONSE_TIME = _tag(1), _tag(1001)
-_TIME, _IP, _L4, _L7, _UUID = _tag(1), _tag(5), _tag(6), _tag(15), _tag(34) + _varint(36)
+_SECOND: Final = b"\x10"
+"""Tag of the integer field 2."""
+_FLOW, _IP, _L4, _L7 = _tag(1), _tag(5), _tag(6), _tag(15)
 _SOURCE, _DESTINATION = _tag(1), _tag(2)
-_TIME_BYTES: Final = 12
-_OMIT: Final = b"%.0b"
-"""Takes a value of a format, and writes nothing."""
 _PREFIX_BYTES: Final = 5
-_Format = tuple[list[tuple[Origin, bytes, bytes]], bytes, bytes]
-"""Each event's origin, constant start, and digit in the ID; then the formats of the bytes before
-and after that digit, which the events share.
-"""
+_PARTS_PER_EVENT: Final = 5
 
 
-@lru_cache(maxsize=64)
-def _time_prefix(seconds: int) -> bytes:
-    """Return the length and the start of a Timestamp, up to the value of its nanoseconds."""
-    return _BYTE[_TIME_BYTES] + _FIRST + _wide_varint(seconds) + _SECOND
+class _Format(msgspec.Struct, gc=False):
+    """The constant parts of the responses for similar flows."""
+
+    events: list[tuple[Origin, bytes, bytes]]
+    """Each event's origin, constant start, and digit in the ID."""
+    read_record: Callable[[bytes | bytearray, int], tuple[bytes, ...]]
+    node_labels: Sequence[str]
 
 
 def _field(tag: bytes, value: bytes) -> bytes:
     return tag + _common_varint(len(value)) + value
-
-
-def _escape(constant: bytes) -> bytes:
-    return constant.replace(b"%", b"%%")
 
 
 class _Header(NamedTuple):
@@ -121,9 +87,8 @@ class _Template(NamedTuple):
     """The serialised constant fields of a flow, and the variable fields that the mask selects."""
 
     events: list[tuple[Origin, bytes]]
-    numbers: bytes
-    """Format of the fields ``l4`` and ``time``."""
-    numbers_size: int
+    layer4: _Header | None
+    has_time: bool
     has_uuid: bool
     layer3: _Header | None
     layer7: bytes | None
@@ -153,9 +118,9 @@ class _Parts(NamedTuple):
         return self._serialise({"source_service" if is_reply else "destination_service": service_fields(services)})
 
     def place(self, node: str, labels: Sequence[str], interface: int, name: str) -> tuple[bytes, bytes]:
-        """Return fields of the flow, and the response's fields up to the tag of ``time``."""
+        """Return fields of the flow, and the response's field ``node_name``."""
         fields = place_fields(self.cluster, node, labels, interface, name)
-        return self._serialise(fields), Response(node_name=fields["node_name"]).SerializeToString() + _RESPONSE_TIME
+        return self._serialise(fields), Response(node_name=fields["node_name"]).SerializeToString()
 
     def _serialise(self, fields: dict[str, Any]) -> bytes:
         mask = self.mask and FieldMask(paths=[path for path in self.mask.paths if path.partition(".")[0] in fields])
@@ -175,7 +140,7 @@ class FlowEncoder:
         self._node_labels = node_labels
         self._mask = mask
         self._templates: dict[tuple[object, ...], _Template] = {}
-        self._formats: dict[tuple[Flow, Sequence[str]], _Format] = {}
+        self._formats: dict[Flow, _Format] = {}
         parts = _Parts(cluster, mask)
         self._end = lru_cache(MAX_TEMPLATES)(parts.end)
         self._service = lru_cache(MAX_TEMPLATES)(parts.service)
@@ -187,52 +152,53 @@ class FlowEncoder:
 
     def pack(self, flow: Flow, origins: Container[Origin] = tuple(Origin)) -> list[bytes]:
         """Return the serialised responses for some events of a flow, or for a single event."""
-        parts, invalid = self._parts_of([(flow, origins)])
+        parts, invalid = self.pack_all([(flow, origins)])
         if invalid:
             raise ValueError("cannot encode a flow for Hubble: one of its numbers is out of range")
-        return [b"".join(parts[at : at + 4])[_PREFIX_BYTES:] for at in range(0, len(parts), 4)]
+        starts = range(0, len(parts), _PARTS_PER_EVENT)
+        return [b"".join(parts[at : at + _PARTS_PER_EVENT])[_PREFIX_BYTES:] for at in starts]
 
-    def pack_all(self, flows: Iterable[tuple[Flow, Container[Origin]]]) -> tuple[bytes, list[Flow]]:
-        """Return the responses, each after its gRPC prefix, and the flows that are invalid."""
-        parts, invalid = self._parts_of(flows)
-        return b"".join(parts), invalid
-
-    def _parts_of(self, flows: Iterable[tuple[Flow, Container[Origin]]]) -> tuple[list[bytes], list[Flow]]:
-        """Return four parts for each response, and the flows with a number out of range."""
-        parts: list[bytes] = []
+    def pack_all(self, flows: Iterable[tuple[Flow, Container[Origin]]]) -> tuple[list[bytes], list[Flow]]:
+        """Return the parts of the responses, each response after its gRPC prefix, and the flows
+        that have a number out of range.
+        """
+        rows: list[bytes] = []
+        valid: list[tuple[_Format, Container[Origin]]] = []
         invalid: list[Flow] = []
         labels: Sequence[str] = ()
-        node, formats, second_ns, prefix = None, self._formats, 0, _time_prefix(0)
+        node, number, formats, pack_row = None, 0, self._formats, ROW.pack
         for flow, origins in flows:
-            if (flow.source_port | flow.destination_port) >> 16 or flow.time_ns >> 64:
-                invalid.append(flow)
-                continue
             if flow.node != node:
-                node, labels = flow.node, self._node_labels(flow.node)
-            port = 0 if flow.protocol in WITH_PORTS else flow.destination_port
+                node, number, labels = flow.node, node_id(flow.node), self._node_labels(flow.node)
+            time_ns, sequence, port = flow.time_ns, flow.sequence, flow.destination_port
+            icmp_type = 0 if flow.protocol in WITH_PORTS else port
             shape = replace(
-                flow, time_ns=0, source_port=0, destination_port=port, bytes=0, sequence=flow.sequence and 1
+                flow, time_ns=0, source_port=0, destination_port=icmp_type, bytes=0, sequence=sequence and 1
             )
             try:
-                events, before, after = formats.get((shape, labels)) or self._add_format(shape, labels)
-            except ValueError:
+                row = pack_row(
+                    time_ns // 10**9, time_ns % 10**9, flow.source_port, port, time_ns, number, sequence & 0xFFFFFF
+                )
+                if (known := formats.get(shape)) is None or known.node_labels != labels:
+                    known = self._add_format(shape, labels)
+            except (ValueError, struct.error):
                 invalid.append(flow)
-                continue
-            if not 0 <= (nanos := flow.time_ns - second_ns) < 10**9:
-                seconds, nanos = divmod(flow.time_ns, 10**9)
-                second_ns, prefix = seconds * 10**9, _time_prefix(seconds)
-            time = prefix + _wide_varint(nanos)
-            first, second, third, fourth, fifth = uuid_digits(flow)
-            before %= _port_varint(flow.source_port), _port_varint(flow.destination_port), time, first, second, third
-            after %= fourth, fifth, time
-            for origin, start, digit in events:
+            else:
+                rows.append(row)
+                valid.append((known, origins))
+        parts: list[bytes] = []
+        records, at = make_records(rows), 0
+        for known, origins in valid:
+            ports, before, after = known.read_record(records, at)
+            at += RECORD_BYTES
+            for origin, start, digit in known.events:
                 if origin in origins:
-                    parts += start, before, digit, after
+                    parts += start, ports, before, digit, after
         return parts, invalid
 
     def _add_format(self, flow: Flow, node_labels: Sequence[str]) -> _Format:
         key = _template_key(flow)
-        events, numbers, size, has_uuid, layer3, layer7 = self._templates.get(key) or self._add_template(key, flow)
+        events, layer4, has_time, has_uuid, layer3, layer7 = self._templates.get(key) or self._add_template(key, flow)
         shared, response = self._place(flow.node, node_labels, flow.interface, flow.interface_name)
         shared += self._pack_ends(flow)
         if layer3 is not None:
@@ -241,19 +207,19 @@ class FlowEncoder:
             shared += _field(layer3.tag, source + destination + layer3.rest)
         if layer7 is not None and (message := flow.dns or flow.http):
             shared += _field(_L7, layer7 + _SECOND + _varint(min(message.latency_us * 1000, 1 << 63)))
-        if has_uuid := has_uuid and flow.sequence != 0:
-            size += len(_UUID) + 36
+        has_uuid = has_uuid and flow.sequence != 0
+        layer4_start, layout, size = _variable_fields(layer4, has_time, has_uuid)
+        shared += layer4_start
         starts = []
         for origin, own in events:
-            start = b"".join((_FLOW, _common_varint(len(own) + len(shared) + size), own, shared))
-            length = len(start) + size + len(response) + 1 + _TIME_BYTES
+            start = b"".join((response, _FLOW, _common_varint(len(own) + len(shared) + size), own, shared))
+            length = len(start) + size + RESPONSE_TIME_BYTES
             starts.append((origin, length.to_bytes(_PREFIX_BYTES) + start, VARIANTS[origin] if has_uuid else b""))
-        before, after = (_UUID + UUID_START, _uuid_end(flow.node)) if has_uuid else (_OMIT * 3, _OMIT * 2)
-        made = starts, numbers + before, after + _escape(response) + b"%b"
+        made = _Format(starts, layout.unpack_from, node_labels)
         if layer7 is None:  # a latency rarely repeats
             if len(self._formats) == MAX_TEMPLATES:
                 self._formats.clear()
-            self._formats[flow, node_labels] = made
+            self._formats[flow] = made
         return made
 
     def _pack_ends(self, flow: Flow) -> bytes:
@@ -301,20 +267,22 @@ class FlowEncoder:
         if _clear_field(flow.l7, "latency_ns"):
             layer7 = flow.l7.SerializeToString()
             flow.ClearField("l7")
-        numbers = (_ports_format(layer4) if layer4 else _OMIT * 2) + (_TIME + b"%b" if flow.HasField("time") else _OMIT)
-        size = len(numbers % (_port_varint(0), _port_varint(0), bytes(1 + _TIME_BYTES)))
-        has_uuid = _clear_field(flow, "uuid")
+        has_time, has_uuid = flow.HasField("time"), _clear_field(flow, "uuid")
         for field in ("time", "IP", *_PART_FIELDS):
             flow.ClearField(field)
-        return _Template([(shape.origin, flow.SerializeToString())], numbers, size, has_uuid, layer3, layer7)
+        return _Template([(shape.origin, flow.SerializeToString())], layer4, has_time, has_uuid, layer3, layer7)
 
 
-def _ports_format(header: _Header) -> bytes:
-    """Return the field ``l4`` as a format for the two ports."""
-    size = len(header.rest) + len(_FIRST + _port_varint(0)) * (header.has_source + header.has_destination)
-    source = _FIRST + b"%b" if header.has_source else _OMIT
-    destination = _SECOND + b"%b" if header.has_destination else _OMIT
-    return _escape(_L4 + _BYTE[size + 2] + header.tag + _BYTE[size] + header.rest) + source + destination
+@lru_cache(maxsize=MAX_TEMPLATES)
+def _variable_fields(layer4: _Header | None, has_time: bool, has_uuid: bool) -> tuple[bytes, struct.Struct, int]:
+    """Return the field ``l4`` up to its ports, the layout of the record that follows, and the
+    number of bytes that the record and the origin's digit add to the flow.
+    """
+    tag, has_source, has_destination, rest = layer4 or (b"", False, False, b"")
+    size = len(rest) + PORT_BYTES * (has_source + has_destination)
+    start = _L4 + _BYTE[size + 2] + tag + _BYTE[size] + rest if layer4 else b""
+    layout = record_layout(has_source=has_source, has_destination=has_destination, has_time=has_time, has_uuid=has_uuid)
+    return start, layout, sum(map(len, layout.unpack(bytes(RECORD_BYTES)))) + has_uuid - RESPONSE_TIME_BYTES
 
 
 def _template_key(flow: Flow) -> tuple[object, ...]:

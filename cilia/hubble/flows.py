@@ -1,9 +1,7 @@
 """Fills Hubble's GetFlowsResponse from an event; docs/reference/flow-fields.md lists the fields."""
 
 import zlib
-from binascii import hexlify
 from collections.abc import Sequence
-from struct import Struct
 from typing import Any, Final
 
 from google.protobuf.json_format import MessageToDict
@@ -24,10 +22,6 @@ from cilia.hubble.schema import Proto, message_class, timestamp
 Response: Final = message_class("observer.GetFlowsResponse")
 VARIANTS: Final = (b"8", b"9", b"a")
 """The digit of a UUID that stands for each origin."""
-UUID_START: Final = b"%b-%b-8%b-"
-"""Format of a UUID before that digit, for the first three values of :func:`uuid_digits`."""
-_UUID: Final = Struct("!QI")
-_UUID_DIGITS: Final = Struct("8s 4s 3s s 2x 6s")
 MATCH_TYPES: Final = {
     PolicyMatch.NONE: 0,
     PolicyMatch.L3_ONLY: 1,
@@ -88,18 +82,17 @@ def uuid_of(flow: Flow, origin: Origin = Origin.REPORTED) -> str:
 
     It is a UUID of version 8 (RFC 9562) made of the time, node, sequence number and origin.
     """
-    text = (UUID_START + VARIANTS[origin] + uuid_end(flow.node)) % uuid_digits(flow) if flow.sequence else b""
-    return text.decode()
+    if not flow.sequence:
+        return ""
+    time, node, variant = f"{flow.time_ns:016x}", f"{node_id(flow.node):08x}", VARIANTS[origin].decode()
+    return (
+        f"{time[:8]}-{time[8:12]}-8{time[12:15]}-{variant}{time[15]}{node[:2]}-{node[2:]}{flow.sequence & 0xFFFFFF:06x}"
+    )
 
 
-def uuid_end(node: str) -> bytes:
-    """Return the end of a node's UUIDs, as a format for the last values of :func:`uuid_digits`."""
-    return b"%%b%02x-%06x%%b" % divmod(zlib.crc32(node.encode()), 1 << 24)
-
-
-def uuid_digits(flow: Flow) -> tuple[bytes, ...]:
-    """Return the time and the sequence number of a flow as five groups of hexadecimal digits."""
-    return _UUID_DIGITS.unpack(hexlify(_UUID.pack(flow.time_ns, flow.sequence & 0xFFFFFF)))
+def node_id(node: str) -> int:
+    """Return the number that stands for a node in the IDs of its events."""
+    return zlib.crc32(node.encode())
 
 
 def _layer7_fields(flow: Flow) -> dict[str, Any] | None:

@@ -33,6 +33,8 @@ Services = Mapping[str, Mapping[str, Method]]
 MAX_CALLS: Final = 256
 WRITE_BYTES: Final = 128 << 10
 """Maximum size of one write, which is buffered if the client does not read."""
+MIN_FRAME_BYTES: Final = 16 << 10
+"""Size of a frame that every HTTP/2 client accepts."""
 ERROR_STATUSES: Final[dict[type[Exception], Status]] = {
     BadInput: Status.INVALID_ARGUMENT,
     DecodeError: Status.INVALID_ARGUMENT,
@@ -43,9 +45,9 @@ ERROR_STATUSES: Final[dict[type[Exception], Status]] = {
 
 @dataclass(frozen=True, slots=True)
 class Prefixed:
-    """Any number of serialised messages, each after its gRPC prefix."""
+    """The parts of any number of serialised messages, each message after its gRPC prefix."""
 
-    data: bytes
+    parts: Sequence[bytes]
 
 
 @dataclass(frozen=True)
@@ -133,7 +135,7 @@ def _with_prefixes(messages: Sequence[Proto]) -> bytes:
     parts = list[bytes]()
     for each in messages:
         if isinstance(each, Prefixed):
-            parts.append(each.data)
+            parts += each.parts
         else:
             packed = each if isinstance(each, bytes) else each.SerializeToString()
             parts += len(packed).to_bytes(5), packed
@@ -143,19 +145,30 @@ def _with_prefixes(messages: Sequence[Proto]) -> bytes:
 async def _send(stream: Any, data: bytes) -> None:
     """Send data on an HTTP/2 stream, with several frames in each write.
 
-    grpclib makes a system call for each frame of 16 KiB. Here, frames that fit into the client's
-    window are queued first, and grpclib writes them together with the next frame.
+    grpclib makes a system call and several copies for each frame of 16 KiB. Here it sends only one
+    frame, for which it waits until the client reads and checks that the stream is open. The next
+    frames that fit into the client's window are written directly.
     """
-    connection, at = stream._h2_connection, 0
+    connection, view, at = stream._h2_connection, memoryview(data), 0
     while at < len(data):
-        await stream.connection.write_ready.wait()
-        size = min(connection.max_outbound_frame_size, WRITE_BYTES)
-        end = min(len(data), at + min(connection.local_flow_control_window(stream.id), WRITE_BYTES))
-        while at + size < end:
-            connection.send_data(stream.id, data[at : at + size])
-            at += size
-        await stream.send_data(data[at : at + size])
-        at += size
+        first = view[at : at + MIN_FRAME_BYTES]
+        await stream.send_data(first)
+        at += len(first)
+        rest = view[at : at + max(0, min(connection.local_flow_control_window(stream.id), WRITE_BYTES))]
+        if rest:
+            connection.outbound_flow_control_window -= len(rest)
+            connection.streams[stream.id].outbound_flow_control_window -= len(rest)
+            stream._transport.write(_data_frames(stream.id, rest))
+            at += len(rest)
+
+
+def _data_frames(stream_id: int, data: memoryview) -> bytes:
+    """Return DATA frames without flags (RFC 9113, 6.1)."""
+    parts = list[bytes | memoryview]()
+    for at in range(0, len(data), MIN_FRAME_BYTES):
+        payload = data[at : at + MIN_FRAME_BYTES]
+        parts += len(payload).to_bytes(3) + stream_id.to_bytes(6), payload
+    return b"".join(parts)
 
 
 @contextmanager
