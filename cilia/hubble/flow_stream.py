@@ -77,7 +77,7 @@ class FlowStream:
         origins: list[Container[Origin]] = [tuple(Origin)] * len(item)
         for at, flow in enumerate(() if self._selection.is_exact else item):
             if type(flow) is not FlowEvent:
-                origins[at] = self._selection.origins_of_kept(flow)
+                origins[at] = self._selection.origins_of_sent(flow)
                 if self._slice.is_due:
                     await self._slice.maybe_yield()
         responses, invalid = list[Proto](), list[Flow]()

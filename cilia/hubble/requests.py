@@ -64,6 +64,7 @@ class EventSelection:
     Attributes:
         wanted: Filters for agents, which pass at least the flows that have a selected event.
         is_exact: The agents' filters are sufficient, so no further filtering is needed.
+        origins_of_sent: Returns :meth:`origins` faster, for a flow that ``wanted`` has passed.
 
     Raises:
         BadInput: A field is invalid, or the filters exceed a limit.
@@ -77,9 +78,9 @@ class EventSelection:
         self.is_exact = all(each.of_events.is_empty and not each.needs_relay for each in (*self._allow, *self._deny))
         first = self._allow[0].of_events
         is_uniform = not deny and all(
-            each.of_events.conditions == first.conditions and not each.checks for each in self._allow
+            each.of_events.conditions == first.conditions and not each.needs_relay for each in self._allow
         )
-        self._common = first if is_uniform else None
+        self.origins_of_sent = first.origins if is_uniform else self.origins
         self.wanted = self._agent_filters(EventFilter.narrow_to_any)
         if size_problem(self.wanted):  # narrowing adds values, and is optional
             self.wanted = self._agent_filters(lambda _, base: [base])
@@ -98,18 +99,12 @@ class EventSelection:
         origins = self.origins(flow)
         return [each for each in events_of(flow) if each.origin in origins] if origins else ()
 
-    def origins_of_kept(self, flow: Flow) -> frozenset[Origin]:
-        """Return :meth:`origins` faster, for a flow that is known to have a selected event."""
-        return self._common.origins(flow) if self._common else self.origins(flow)
-
     def origins(self, flow: Flow) -> frozenset[Origin]:
         """Return which events of a flow are selected; none if its numbers cannot be encoded."""
         found = _NO_ORIGINS
         try:
             for each in self._allow:
                 found |= each.origins(flow, self._encoder)
-                if found and self._common:  # the other filters select the same events
-                    return found
             for each in self._deny if found else ():
                 found -= each.origins(flow, self._encoder)
         except ValueError:
@@ -141,7 +136,7 @@ def read_query(request: Proto, nodes: Collection[NodeName], selection: EventSele
     named = _named_nodes(request.whitelist, nodes)
     rate = max(MIN_RATE, FLOWS_PER_SECOND // max(1, len(named or nodes)))
     wanted = msgspec.structs.replace(selection.wanted, nodes=named, rate=rate)
-    keeps = None if selection.is_exact else lambda flow: bool(selection.origins(flow))
+    keeps = None if selection.is_exact else selection.origins_of_sent
     return replace(read_time_range(request), wanted=wanted, keeps=keeps)
 
 

@@ -60,10 +60,12 @@ class PastReader:
         self._notifications: list[Item] = []
         self.silent: set[NodeName] = set()
 
-    def covers(self, flow: Flow) -> bool:
-        """Return True if a live flow was already in its node's ring buffer at the first request."""
-        ring = self._rings.get(flow.node)
-        return ring is not None and 0 < flow.sequence <= ring.state.seen and flow.time_ns <= ring.state.now_ns
+    def without_covered(self, node: NodeName, flows: Sequence[Flow]) -> list[Flow]:
+        """Return the live flows of a node that were not yet in its ring at the first request."""
+        if (ring := self._rings.get(node)) is None:
+            return [*flows]
+        seen, now_ns = ring.state.seen, ring.state.now_ns
+        return [flow for flow in flows if not (0 < flow.sequence <= seen and flow.time_ns <= now_ns)]
 
     async def items(self) -> AsyncGenerator[Item, None]:
         """Yield the flows, oldest first, and notices about missing flows.

@@ -21,7 +21,7 @@ class FlowQuery:
     since_ns: int = 0
     until_ns: int = 0
     follow: bool = False
-    keeps: Callable[[Flow], bool] | None = None
+    keeps: Callable[[Flow], object] | None = None
     """An additional filter in the relay, for conditions that agents do not evaluate."""
 
     @property

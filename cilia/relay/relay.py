@@ -87,7 +87,7 @@ class Relay:
             batch = await backlog.get(SORT_SECONDS if waiting else max(SORT_SECONDS, nodes_at - clock()))
             if batch is not None:
                 reports.record_batch(batch)
-                flows = await _filter_live(query, [flow for flow in batch.flows if not past.covers(flow)])
+                flows = await _filter_live(query, past.without_covered(batch.node, batch.flows))
                 waiting.add(batch.node, flows, int(clock() * 1e9), self._unix_ns())
             if clock() >= nodes_at:
                 nodes_at = clock() + REPORT_SECONDS

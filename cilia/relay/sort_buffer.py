@@ -6,7 +6,6 @@ as current, and a late flow is emitted immediately. Each node's flows always kee
 
 from bisect import bisect_right
 from collections.abc import Sequence
-from operator import itemgetter
 from typing import Final
 
 from cilia.contracts.flow_events import Flow
@@ -17,14 +16,15 @@ HOLD_NS: Final = 500_000_000
 STEP_NS: Final = 50_000_000
 """A larger change of the wall clock's offset is treated as a clock step, not as jitter."""
 CAPACITY: Final = 8192
-_due = itemgetter(0)
 
 
 class SortBuffer:
     """Buffers flows for sorting. All ``now_ns`` arguments come from a monotonic clock."""
 
     def __init__(self) -> None:
-        self._waiting: list[tuple[int, Flow]] = []
+        self._waiting: list[Flow] = []
+        self._times: list[int] = []
+        """The corrected time of each waiting flow."""
         self._latest: dict[str, int] = {}
         self._offset_ns = 0
 
@@ -35,19 +35,24 @@ class SortBuffer:
         """Add the next flows of a node."""
         if abs(unix_ns - now_ns - self._offset_ns) > STEP_NS:
             self._offset_ns = unix_ns - now_ns
-        latest, limit = self._latest.get(node, -self._offset_ns), now_ns + SKEW_NS
+        offset_ns, times = self._offset_ns, self._times
+        latest, limit = self._latest.get(node, -offset_ns), now_ns + SKEW_NS
         for flow in flows:
-            if (due := flow.time_ns - self._offset_ns) > latest:
+            if (due := flow.time_ns - offset_ns) > latest:
                 latest = due if due < limit else max(latest, limit)
-            self._waiting.append((latest, flow))
+            times.append(latest)
+        self._waiting += flows
         self._latest[node] = latest
 
     def take(self, now_ns: int) -> list[Flow]:
         """Remove and return the flows that are due. A full buffer releases at least a quarter."""
-        self._waiting.sort(key=_due)
+        if (times := sorted(self._times)) != self._times:
+            order = sorted(range(len(times)), key=self._times.__getitem__)
+            self._waiting, self._times = [*map(self._waiting.__getitem__, order)], times
         excess = len(self) - CAPACITY * 3 // 4 if len(self) >= CAPACITY else 0
-        count = max(excess, bisect_right(self._waiting, now_ns - HOLD_NS, key=_due))
-        taken, self._waiting = self._waiting[:count], self._waiting[count:]
+        count = max(excess, bisect_right(times, now_ns - HOLD_NS))
+        taken = self._waiting[:count]
+        del self._waiting[:count], self._times[:count]
         if not self._waiting:
             self._latest.clear()
-        return [flow for _, flow in taken]
+        return taken

@@ -69,4 +69,5 @@ def selected(flow, **fields):
     selection = EventSelection(request.whitelist, request.blacklist, encoder)
     wanted = read_query(request, (NODE1, NODE2), selection).wanted
     is_sent = flow.node in (wanted.nodes or (flow.node,)) and Selection(wanted).matches(flow)
+    assert not is_sent or selection.origins_of_sent(flow) == selection.origins(flow)
     return [*selection.events(flow)] if is_sent else []
