@@ -112,8 +112,8 @@ class DistinctFlows:
         self._quota = NameQuota()
         self._requested: dict[tuple[int, str], Key] = {}
         """Keys of recent queries by endpoint ID and name, to which their answers are applied."""
-        self._keys: dict[tuple[int, int], tuple[Event, Key]] = {}
-        """Keys by ``id`` of an event and port. An entry holds its event, to keep the ID unique."""
+        self._keys: dict[int, tuple[Event, Key, OrderedDict[Key, Row]]] = {}
+        """A key and its table by ``id`` of an event. The entry's event keeps the ID unique."""
         self._fresh = 0
         self._lost = 0
         self.changed = Wakeup()
@@ -131,7 +131,8 @@ class DistinctFlows:
     def add_all(self, events: Sequence[Event], flows: Sequence[Flow]) -> None:
         """Count a batch, except for its HTTP flows, which ``add_request`` counts.
 
-        Flows that share an event object have the same pods and policy, so they share a key too.
+        Flows that share an event object have the same pods and policy, so their keys differ only in
+        the port.
         """
         self.changed.set()
         keys = self._keys
@@ -140,13 +141,23 @@ class DistinctFlows:
                 continue
             if flow.dns or flow.is_reply or flow.destination_names or (flow.egress and flow.egress.is_audited):
                 self.add(event, flow)
-            elif known := keys.get(shape := (id(event), flow.destination_port)):
-                self._count_key(known[1], event, flow)
-            elif key := key_of(event, flow, self._host_identity):
+                continue
+            if (known := keys.get(id(event))) is None:
+                if (key := key_of(event, flow, self._host_identity)) is None:
+                    continue
                 if len(keys) == MAX_SHAPES:
                     keys.clear()
-                keys[shape] = event, key
+                rows = self._outside if key[0].address or key[1].address else self._inside
+                known = keys[id(event)] = event, key, rows
+            _, key, rows = known
+            if key[3] != flow.destination_port:
+                key = key[0], key[1], key[2], flow.destination_port, key[4], key[5], key[6], ""
+            if (row := rows.get(key)) is None:
                 self._count_key(key, event, flow)
+            else:
+                row.pending += 1
+                row.last_ns, row.isolated_by = flow.time_ns, flow.isolated_by
+                rows.move_to_end(key)
 
     def add(self, event: Event, flow: Flow) -> None:
         """Count an event, which is also given as a flow with names."""

@@ -6,10 +6,11 @@ of their context, because a node has far more pairs of pods than pods.
 """
 
 from collections.abc import Callable, Iterable
+from contextlib import suppress
 from math import inf
 from operator import attrgetter, itemgetter
 from struct import Struct
-from typing import Final, NamedTuple
+from typing import Final
 
 from msgspec.structs import replace
 
@@ -43,12 +44,10 @@ _AUDITED: Final = int(MatchBits.AUDITED)
 _FROM_POD: Final = int(Hook.FROM_POD)
 
 
-class _CachedFlow(NamedTuple):
-    event: Event
-    flow: Flow
-    since: float
-    """Earlier events are named separately, because another pod had one of the addresses."""
-    services: BackendServices | None
+_CachedFlow = tuple[Event, Flow, float, BackendServices | None]
+"""A shape's event and flow, the time up to which events are named separately because another pod
+had one of the addresses, and the Services. A named tuple would be slower to unpack.
+"""
 
 
 class _ShapeNamer:
@@ -77,12 +76,10 @@ class _ShapeNamer:
         source, destination = ends.get(source_key), ends.get(destination_key)
         if not (source and destination and event.time_ns > (since := max(source[1], destination[1]))):
             if event.time_ns <= (since := names.changed_ns(event)):
-                return _CachedFlow(event, event_to_flow(event, self._node, self._clock, names), inf, services)
+                return event, event_to_flow(event, self._node, self._clock, names), inf, services
             source = source or ends.setdefault(source_key, (names.peer(event, 0), since))
             destination = destination or ends.setdefault(destination_key, (names.peer(event, 1), since))
-        return _CachedFlow(
-            event, with_peers(self._context_of(event), event, source[0], destination[0]), since, services
-        )
+        return event, with_peers(self._context_of(event), event, source[0], destination[0]), since, services
 
     def _context_of(self, event: Event) -> Flow:
         key = _context(event)
@@ -141,12 +138,14 @@ class EventNamer:
             self._named, self._expires, self._version = {}, self._clock() + FRESH_SECONDS, version
             self._shapes = None
         named, shapes = self._named, [*_SHAPE.iter_unpack(packed)]
-        if new := {shape: at * EVENT.size for at, shape in enumerate(shapes) if shape not in named}:
-            events = [*Event.unpack_each(b"".join([packed[at : at + EVENT.size] for at in new.values()]))]
-            await names.fetch_names([side for event in events for side in split_by_direction(event)])
-            version = await names.sync_pods(())  # pods may have changed during the fetch
-            namer = self._shapes
-            if not namer or namer.version != version or namer.created_ns < max(map(_time, events)):
-                namer = self._shapes = _ShapeNamer(self._node, names, version)
-            named.update(zip(new, map(namer.name, events), strict=True))
+        with suppress(KeyError):
+            return [*map(named.__getitem__, shapes)]
+        new = {shape: at * EVENT.size for at, shape in enumerate(shapes) if shape not in named}
+        events = [*Event.unpack_each(b"".join([packed[at : at + EVENT.size] for at in new.values()]))]
+        await names.fetch_names([side for event in events for side in split_by_direction(event)])
+        version = await names.sync_pods(())  # pods may have changed during the fetch
+        namer = self._shapes
+        if not namer or namer.version != version or namer.created_ns < max(map(_time, events)):
+            namer = self._shapes = _ShapeNamer(self._node, names, version)
+        named.update(zip(new, map(namer.name, events), strict=True))
         return [*map(named.__getitem__, shapes)]
