@@ -47,6 +47,10 @@ class EngineLock:
         """Run slow work that does not touch the engine, without taking the lock."""
         return await self._execute(work)
 
+    async def run_held(self, work: Callable[[], T], *, is_quick: bool) -> T:
+        """Like :meth:`run_in_thread`, but quick work does not wait for a thread and for the GIL."""
+        return work() if is_quick and not self._left else await self.run_in_thread(work)
+
     async def run_in_thread(self, work: Callable[[], T]) -> T:
         """Run work in a thread. The caller must hold the lock."""
         running = asyncio.ensure_future(self._execute(partial(self._run_with_deferred, work)))

@@ -258,7 +258,9 @@ class PolicyInformer(BaseInformer):
             ]
             stored_ns = time.time_ns()
             async with self.turns.lock:
-                resolved = await self.turns.run_in_thread(partial(self._resolve, [events for _, events in batch]))
+                resolve = partial(self._resolve, [events for _, events in batch])
+                is_quick = len(batch) == 1 and self.resolver.is_quick(batch[0][1])
+                resolved = await self.turns.run_held(resolve, is_quick=is_quick)
                 for (revision, events), changes in zip(batch, resolved, strict=True):
                     await self._commit(revision, events, changes, stored_ns)
                     self.revision = revision

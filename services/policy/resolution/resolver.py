@@ -9,6 +9,7 @@ from collections import Counter
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from itertools import count
+from typing import Final
 
 from cilia.contracts.explanations import Explained, ExplainFlow
 from cilia.contracts.identities import PREFIX_SCOPE, PROVISIONAL_SCOPE, Reserved
@@ -43,6 +44,8 @@ from services.policy.resolution.events import AddressEvent, CauseEvent, Event, I
 from services.policy.resolution.firewalls import KnownHosts, find_firewalls
 from services.policy.resolution.parse_cache import ParseCache
 from services.policy.resolution.subject_changes import NO_CHANGES, Differences, ResolvedChanges, resolved_changes
+
+FEW_SUBJECTS: Final = 64
 
 
 @dataclass(slots=True)
@@ -171,17 +174,26 @@ class EngineResolver:
         facts = [event for event in events if not isinstance(event, CauseEvent)]
         return self._resolve(facts) if facts else NO_CHANGES
 
-    def _resolve(self, events: Sequence[Event]) -> ResolvedChanges:
+    def is_quick(self, events: Sequence[Event]) -> bool:
+        """Return True if :meth:`apply_events` only has to adopt a trial with few subjects."""
+        trial = self._find_adoptable([event for event in events if not isinstance(event, CauseEvent)])
+        return trial is not None and len(trial.differences) <= FEW_SUBJECTS
+
+    def _find_adoptable(self, events: Sequence[Event]) -> DryRun | None:
+        if not self._trials or (trial := self._trials[0]).provisional or len(trial.desired) != len(events):
+            return None
         changed = {event.key: event.row for event in events if isinstance(event, PolicyEvent)}
-        trial = self._trials[0] if self._trials else None
-        if trial is not None and not trial.provisional and len(changed) == len(events) and changed == trial.desired:
+        return trial if changed == trial.desired else None
+
+    def _resolve(self, events: Sequence[Event]) -> ResolvedChanges:
+        if trial := self._find_adoptable(events):
             del self._trials[0]
             self.counters.trials_adopted += 1
             return resolved_changes(trial.differences, trial.layered)
         changes = list(self._translate(events))
         if self._trials and any(map(self._may_affect_policy, changes)):
             self.without_trials()
-        self.counters.resolutions += bool(changed)
+        self.counters.resolutions += any(isinstance(event, PolicyEvent) for event in events)
         return resolved_changes(*self._apply(changes))
 
     def _apply(self, changes: Iterable[engine.Event]) -> tuple[Differences, frozenset[Identity]]:

@@ -3,7 +3,7 @@ event loop.
 """
 
 import asyncio
-from threading import Event
+from threading import Event, get_ident
 
 import pytest
 
@@ -54,3 +54,12 @@ async def test_deferred_policy_engine_work_runs_before_next_caller() -> None:
     turns.defer(lambda: done.append("left"))
     await turns.run(lambda: done.append("next"))
     assert done == ["left", "next"]
+
+
+async def test_quick_work_runs_on_the_event_loop_unless_deferred_work_must_precede_it() -> None:
+    turns, here, order = EngineLock(), get_ident(), []
+    assert await turns.run_held(get_ident, is_quick=True) == here
+    assert await turns.run_held(get_ident, is_quick=False) != here
+    turns.defer(lambda: order.append("deferred"))
+    assert await turns.run_held(lambda: order.append("quick") or get_ident(), is_quick=True) != here
+    assert order == ["deferred", "quick"]
