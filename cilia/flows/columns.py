@@ -3,12 +3,14 @@
 The format is a msgpack array of the number of flows and of a map from field names to *columns*. A
 column is an array of values and of indexes into them, one for each flow. Without indexes, it has a
 value for each flow, or one value for all. A field that has its default in all flows has no column.
+Times and sequence numbers are differences from the previous flow, or from 0, and have no indexes.
 """
 
 import zlib
 from collections.abc import Iterable, Sequence
 from functools import cache
-from itertools import repeat
+from itertools import accumulate, repeat
+from operator import sub
 from types import GenericAlias
 from typing import Any, Final, Generic, TypeVar
 
@@ -24,6 +26,7 @@ MAX_FLOWS: Final = 4096
 MAX_PLAIN_BYTES: Final = 48
 """Bytes per flow above which the columns are compressed. Times and ports hardly shrink."""
 _ZLIB_START: Final = b"x"
+_DIFFERENCES: Final = ("time_ns", "sequence")
 _NAMES: Final = Flow.__struct_fields__
 _DEFAULTS: Final = (*[msgspec.NODEFAULT] * (len(_NAMES) - len(Flow.__struct_defaults__)), *Flow.__struct_defaults__)
 _encode: Final = msgspec.msgpack.Encoder().encode
@@ -38,8 +41,8 @@ class _Column(msgspec.Struct, Generic[T], array_like=True, gc=False):
 def _decoder() -> "msgspec.msgpack.Decoder[tuple[int, Any]]":
     """Return a decoder that checks each value's type. It is built late, to start commands fast."""
     column: Any = _Column
-    columns = [
-        (each.name, column[each.type]) if each.required else (each.name, column[each.type], None)
+    columns: list[Any] = [
+        (each.name, column[int if each.name in _DIFFERENCES else each.type], *(() if each.required else (None,)))
         for each in fields(Flow)
     ]
     return msgspec.msgpack.Decoder(GenericAlias(tuple, (Count, msgspec.defstruct("Columns", columns))))
@@ -50,7 +53,9 @@ def pack_flows(flows: Sequence[Flow]) -> bytes:
     columns = {}
     for name, default, values in zip(_NAMES, _DEFAULTS, zip(*map(astuple, flows), strict=True), strict=True):
         first = values[0]
-        if values[-1] != first or values.count(first) < len(values):
+        if name in _DIFFERENCES:
+            columns[name] = _Column([*map(sub, values, (0, *values))])
+        elif values[-1] != first or values.count(first) < len(values):
             columns[name] = _Column(values) if type(first) is int else _index_values(values)
         elif first != default:
             columns[name] = _Column([first])
@@ -82,6 +87,11 @@ def unpack_flows(packed: bytes, max_bytes: int) -> tuple[Flow, ...]:
     for name, default, column in zip(_NAMES, _DEFAULTS, astuple(columns), strict=True):
         if column is None:
             expanded.append(repeat(default))
+        elif name in _DIFFERENCES:
+            sums = [*accumulate(column.values)]
+            if column.indexes or not sums or len(sums) != count or min(sums) < 0 or max(sums) >> 63:
+                raise msgspec.DecodeError(f"the column {name!r} does not have {count} valid differences")
+            expanded.append(sums)
         elif len(column.indexes) == count and max(column.indexes, default=0) < len(column.values):
             sizes = [*map(len, map(_encode, column.values))]
             size += sum(map(sizes.__getitem__, column.indexes))

@@ -32,6 +32,11 @@ def test_batch_of_varied_flows_is_smaller_in_columns_and_keeps_its_counts():
     assert len(payload) < len(msgspec.json.encode(batch)) / 5
 
 
+def test_repeated_flows_take_few_bytes_so_that_a_backlog_holds_many():
+    flows = tuple(replace(DENIED, time_ns=10**18 + at * 25_000, sequence=10**6 + at) for at in range(512))
+    assert len(encode_batch(FlowBatch(DENIED.node, flows), allows_columns=True)) < 8 * len(flows)
+
+
 def test_small_batch_has_no_columns():
     batch = FlowBatch(DENIED.node, (DENIED,) * (MIN_COLUMN_FLOWS - 1))
     assert encode_batch(batch, allows_columns=True) == encode_batch(batch)
@@ -39,6 +44,7 @@ def test_small_batch_has_no_columns():
 
 def packed(count=3, **changes):
     _, columns = msgspec.msgpack.decode(pack_flows([DENIED] * 100))
+    columns |= {name: [[getattr(DENIED, name), *[0] * (count - 1)]] for name in ("time_ns", "sequence")}
     return msgspec.msgpack.encode((count, {name: each for name, each in (columns | changes).items() if each}))
 
 
@@ -57,7 +63,9 @@ INVALID = {
     "too many flows": packed(MAX_FLOWS + 1),
     "negative count": packed(-1),
     "required column missing": packed(time_ns=None),
-    "time out of range": packed(time_ns=[[1 << 63]]),
+    "time out of range": packed(time_ns=[[1 << 62, 1 << 62, 0]]),
+    "negative time": packed(time_ns=[[1, -2, 1]]),
+    "too few times": packed(time_ns=[[1]]),
     "wrong type": packed(source=[[5]]),
     "unknown verdict": packed(verdict=[["lost"]]),
     "no values": packed(source=[[]]),
