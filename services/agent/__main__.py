@@ -181,6 +181,7 @@ async def open_subsystems(
     add(DockerSubsystem(node, pods, config.names))
     datapath = Datapath(config, kernel, ipcache, routes.reconciler, mesh.follower, pods)
     encryption = add(EncryptionSubsystem(config, kernel, node, datapath))
+    endpoints.lifecycle.before_start.subscribe(encryption.wait_for_key)
     add(PodPathSubsystem(config, kernel, node, health, encryption.current_plan))
     add(RecoverySubsystem(Path(config.state_directory), node, pods, published | {"keys": encryption.is_published}))
     if k8s:

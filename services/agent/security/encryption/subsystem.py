@@ -30,6 +30,7 @@ from services.agent.datapath.loader.encryption import LOST_PLAN, write_plan
 from services.agent.datapath.netlink.notifications import Monitor, Subject
 from services.agent.network.node.subsystem import NodeSubsystem
 from services.agent.network.routes.table import RT_TABLE_MAIN
+from services.agent.pods.endpoint.store import Pod
 from services.agent.security.encryption.coverage import read_coverage, write_coverage
 from services.agent.security.encryption.datapath import Datapath
 from services.agent.security.encryption.desired import has_missed_a_key
@@ -42,6 +43,8 @@ log = logging.getLogger(__name__)
 
 RESPONSE_SECONDS: Final = 2.0
 SYNC_SECONDS: Final = 0.8
+KEY_SECONDS: Final = 5.0
+"""Longest delay of a new pod while the other nodes lack this node's key."""
 FIRST_RETRY_SECONDS, MAX_RETRY_SECONDS = 0.1, 2.0
 DELAY_SECONDS_PER_PEER: Final = 0.0001
 """Delay after a pass. A pass reads all peers, so changes in a large cluster are batched."""
@@ -126,6 +129,21 @@ class EncryptionSubsystem(Subsystem):
     def is_published(self) -> bool:
         """Return True if ipam has the node's keys."""
         return not (self._is_active and self._are_keys_due)
+
+    async def wait_for_key(self, _: Pod) -> None:
+        """Delay a new pod until the table of nodes has this node's key.
+
+        Other nodes drop all traffic with a new or rebooted node until they know its key.
+        """
+        if not self._has_listed_key():
+            await finishes_within(KEY_SECONDS, self._passed.wait_until(self._has_listed_key))
+
+    def _has_listed_key(self) -> bool:
+        """Return True also if no key is needed, or if waiting would not help."""
+        if self._failure or not self._plan.step.phase.includes(Phase.SENDING):
+            return True
+        row, own = self._sources.own_row, {key.public_key for key in self._reconciler.devices.keys}
+        return row is not None and any(key.public_key in own for key in row.wireguard)
 
     def status_fields(self) -> dict[str, object]:
         """Return the node's state, or None while encryption is off."""
