@@ -412,7 +412,7 @@ class Registration:
             await self._bus.call(ipam.IPAM_HEARTBEAT, heartbeat, timeout=membership.timeout_seconds)
         except (Refused, Unavailable) as error:
             if membership.on_heartbeat_failed(error):
-                log.warning("this node was removed from the cluster; registering again")
+                log.warning("this node was removed from the cluster, or etcd was restored; registering again")
                 self._mark_unregistered()
             return
         membership.on_heartbeat_ok()
