@@ -1,6 +1,7 @@
 // SPDX-License-Identifier: (GPL-2.0-only OR BSD-2-Clause)
-/* The data plane with two incomplete programs, for tests. */
-#include "cilia.c"
+/* The data plane with two incomplete programs, for tests. It includes the simulated race, so that
+ * the tests compile the data plane only once. */
+#include "tests/reused.c"
 
 /* Only the fast path. It shows which packets take that path, because the general path would give
  * the same verdicts. */

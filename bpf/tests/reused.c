@@ -13,6 +13,8 @@ __noinline int reuse_slot(void)
 	struct ct_key key = {};
 	struct ct_entry *entry;
 
+	if (!reused.protocol)
+		return 0;
 	*(struct ct4_key *)&key = reused;
 	entry = entry_at(4, find_slot(4, &key));
 	if (entry && entry->side[0].packets == 2)

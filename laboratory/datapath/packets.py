@@ -5,6 +5,7 @@ takes a millisecond for each. test_packets.py compares them with scapy's.
 """
 
 import struct
+from functools import cache
 from ipaddress import IPv6Address, ip_address
 from socket import IPPROTO_TCP, IPPROTO_UDP
 
@@ -77,6 +78,7 @@ def udp(source: Pod, destination: Pod, sport: int = 40000, dport: int = 53) -> b
     return _pack(source, destination, IPPROTO_UDP, struct.pack("!HHH", sport, dport, 8 + len(PAYLOAD)), PAYLOAD)
 
 
+@cache
 def echo(source: Pod, destination: Pod, kind: int = ECHO, identifier: int = 77) -> bytes:
     """Return a ping (``kind`` 8) or its answer (0)."""
     if not is_ipv6(source):

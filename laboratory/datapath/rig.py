@@ -7,6 +7,7 @@ import struct
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass
+from functools import cache
 from ipaddress import IPv4Address, ip_address
 from pathlib import Path
 from typing import Final, NamedTuple
@@ -75,6 +76,10 @@ PORTS: Final = (61_000, 65_535)
 """First and last port of mappings."""
 POD_PROGRAMS: Final = frozenset({"from_pod", "read_clock"})
 """The programs that suffice for packets that local pods send."""
+LINK_PROGRAMS: Final = POD_PROGRAMS | {"to_pod"}
+"""The programs of both directions of a pod's link."""
+NAT_PROGRAMS: Final = POD_PROGRAMS | {"to_uplink", "from_uplink"}
+"""The programs that a masqueraded flow passes."""
 
 
 class Pod(NamedTuple):
@@ -277,10 +282,10 @@ class Node:
 
     def forget_fragments(self) -> None:
         """Have no fragmented packet remembered."""
-        with self.objects.map(maps.FRAGMENTS) as fragments:
-            rooms = fragments.info.max_entries
-            every = struct.pack(f"={rooms}I", *range(rooms))
-            fragments.update_packed(every, bytes(rooms * fragments.layout.value.size), rooms)
+        with self.objects.map(maps.FRAGMENTS) as fragments, self.objects.map(maps.FRAGMENT_TURNS) as turns:
+            if any(bytes(counts).strip(b"\0") for _, counts in turns.batches()):  # most tests send none
+                _zero(fragments)
+                _zero(turns)
 
     def flow(self) -> tuple[Ct4Key, CtEntry]:
         """Return the only flow of IPv4."""
@@ -318,6 +323,9 @@ def version_word(
     return int(word)
 
 
+_build_objects_once = cache(build_objects)
+
+
 @contextmanager
 def node(
     file: Path = OBJECTS_DIR / "cilia.o",
@@ -339,7 +347,7 @@ def node(
     Args:
         programs: Load only these, because verifying all programs takes about a second.
     """
-    build_objects()
+    _build_objects_once()
     with Namespace() as namespace:
         link = namespace.netlink.link
         for pod in pods:
@@ -406,3 +414,8 @@ def reset(node: Node) -> None:
 
 def empty(table: Map[K, V]) -> None:
     table.delete_many(list(table.keys()))
+
+
+def _zero(array: Map[int, V]) -> None:
+    count = array.info.max_entries
+    array.update_packed(struct.pack(f"={count}I", *range(count)), bytes(count * array.layout.value.size), count)

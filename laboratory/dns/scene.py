@@ -26,7 +26,7 @@ from cilia.datapath.dns_cache import DnsCaches
 from cilia.datapath.ring import RingBuffer
 from laboratory.datapath import rig
 from laboratory.datapath.packets import sent, tcp
-from laboratory.datapath.rig import TC_ACT_SHOT, WORLD, Node, Pod
+from laboratory.datapath.rig import LINK_PROGRAMS, TC_ACT_SHOT, WORLD, Node, Pod
 from services.agent.base.address import ip_to_int as address_number
 from services.agent.datapath.conntrack.gc import ConntrackGc
 from services.agent.datapath.conntrack.quota import FlowQuota
@@ -41,6 +41,8 @@ from services.agent.security.policy.plan import SlotChange, plan
 Rule = dict[PolicyKey, Any]
 """Each value is a PolicyEntry, or the name patterns from which an entry is compiled."""
 COOKIE = 77
+DNS_PROGRAMS = LINK_PROGRAMS | {"inspect_dns", "keep_dns_names", "adopts_dns_name"}
+"""The programs that a scene runs."""
 ALLOW = PolicyEntry(False, PolicyPrecedence.ALLOW, 5)
 DENY = PolicyEntry(True, PolicyPrecedence.DENY, 6)
 

@@ -25,7 +25,7 @@ from cilia.policy.explain.packet import Packet
 from cilia.policy.explain.side_verdict import Evaluation
 from cilia.policy.observed.evaluator import FlowEvaluator
 from cilia.policy.simulate.cluster import DescribedCluster, build_cluster
-from laboratory.datapath.rig import NODE, OTHER_NODE, node
+from laboratory.datapath.rig import LINK_PROGRAMS, NODE, OTHER_NODE, node
 from tests.bpf.agreement.draw import LOCAL_PODS, NOBODY, OUTSIDERS, PORTS, STRANGER, draw
 from tests.bpf.agreement.kernel import PODS, SIZES, Kernel
 
@@ -55,7 +55,7 @@ class Participant(NamedTuple):
 @contextmanager
 def laboratory() -> Iterator[Kernel]:
     """Give a node with the local pods' devices and empty maps."""
-    with node(pods=PODS, max_entries=SIZES, variables={"is_native": 1}) as made:
+    with node(pods=PODS, max_entries=SIZES, variables={"is_native": 1}, programs=LINK_PROGRAMS) as made:
         kernel = Kernel.over(made)
         try:
             yield kernel

@@ -32,7 +32,7 @@ from cilia.policy.simulate.cluster import build_cluster
 from laboratory.cluster_policies import ALL_ADDRESSES, ALL_PODS, cluster_policy, egress
 from laboratory.cluster_policies import port as port_of
 from laboratory.datapath.rig import TC_ACT_SHOT, node
-from laboratory.dns.scene import record, response, wire
+from laboratory.dns.scene import DNS_PROGRAMS, record, response, wire
 from tests.bpf.agreement.campaign import Comparison, Difference
 from tests.bpf.agreement.draw import NOBODY, OUTSIDERS, STRANGER
 from tests.bpf.agreement.features import WEB_PORTS, ZONE, draw_change, draw_mixture
@@ -63,7 +63,7 @@ ALLOWED_NAMES = cluster_policy(
 def _open_node(encrypts):
     variables = {"observes_dns": 1, "is_strict" if encrypts else "is_native": 1}
     with (
-        node(pods=PODS, max_entries=SIZES, variables=variables) as made,
+        node(pods=PODS, max_entries=SIZES, variables=variables, programs=DNS_PROGRAMS) as made,
         closing((TunnelKernel if encrypts else Kernel).over(made)) as kernel,
         closing(DnsCaches(made.objects)) as caches,
         RingBuffer(made.objects.map_fd(maps.DNS_EVENTS.name), record_size=DNS_EVENT.size, limit=64) as ring,

@@ -9,7 +9,7 @@ import pytest
 from cilia.abi.enums import DropReason, Hook
 from cilia.contracts.identities import is_any_pod
 from cilia.policy.simulate.cluster import build_cluster
-from laboratory.datapath.rig import node
+from laboratory.datapath.rig import LINK_PROGRAMS, node
 from tests.bpf.agreement.campaign import Comparison
 from tests.bpf.agreement.draw import STRANGER, draw
 from tests.bpf.agreement.kernel import PODS, SIZES, TunnelKernel
@@ -36,7 +36,7 @@ def draw_with_modes(pick):
 def test_policy_explanations_match_datapath_under_strict_encryption():
     pick, outcomes = Random(7), Counter()
     with (
-        node(pods=PODS, max_entries=SIZES, variables={"is_strict": 1}) as here,
+        node(pods=PODS, max_entries=SIZES, variables={"is_strict": 1}, programs=LINK_PROGRAMS) as here,
         closing(TunnelKernel.over(here)) as kernel,
     ):
         for number in range(60):

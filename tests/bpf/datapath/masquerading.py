@@ -12,7 +12,23 @@ from scapy.packet import Packet
 from cilia.abi.structs import CtEntry, NatEntry, NatKey
 from cilia.datapath.clock import TICKS_PER_SECOND, TICKS_WRAP
 from cilia.datapath.maps import Map
-from laboratory.datapath.rig import A6, EGRESS, HOST, NODE, NODE6, W6, A, B, Node, Pod, W, node, populate, reset
+from laboratory.datapath.rig import (
+    A6,
+    EGRESS,
+    HOST,
+    NAT_PROGRAMS,
+    NODE,
+    NODE6,
+    W6,
+    A,
+    B,
+    Node,
+    Pod,
+    W,
+    node,
+    populate,
+    reset,
+)
 
 FIRST, LAST = 5000, 5003
 PORTS = set(range(FIRST, LAST + 1))
@@ -25,7 +41,9 @@ SECOND_TICKS = 100 * TICKS_PER_SECOND
 @contextmanager
 def router(**variables: int) -> Iterator[Node]:
     """Load a node that masquerades by the ports from FIRST to LAST."""
-    with node(variables={"masquerades": 1, "ticks_per_second": SECOND_TICKS, **variables}) as made:
+    with node(
+        variables={"masquerades": 1, "ticks_per_second": SECOND_TICKS, **variables}, programs=NAT_PROGRAMS
+    ) as made:
         made.set_ports(FIRST, LAST)
         yield made
 

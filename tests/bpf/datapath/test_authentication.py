@@ -15,6 +15,7 @@ from laboratory.datapath.rig import (
     INGRESS,
     NODE,
     OTHER_NODE,
+    POD_PROGRAMS,
     R6,
     REMOTE_NODE,
     A,
@@ -45,7 +46,8 @@ def drop_reason(event):
 @pytest.fixture(scope="module")
 def strict():
     """A strict node whose uplink marks packets as a WireGuard device does."""
-    with open_tunnel({"is_strict": 1, "encrypts": 1}) as made, ExitStack() as stack:
+    programs = POD_PROGRAMS | {"from_overlay", "from_wireguard"}
+    with open_tunnel({"is_strict": 1, "encrypts": 1}, programs) as made, ExitStack() as stack:
         attach(made.here, stack, "from_wireguard", AttachType.TCX_INGRESS, "uplink")
         yield made
 
@@ -124,6 +126,6 @@ def test_only_local_peers_authenticate_without_encryption(here, peer, precedence
 
 
 def test_remote_source_fails_authentication_without_strict_encryption():
-    with open_tunnel({"encrypts": 1}) as lax:
+    with open_tunnel({"encrypts": 1}, programs=POD_PROGRAMS | {"from_overlay"}) as lax:
         require(lax.here)
         assert drop_reason(lax.event(OTHER_NODE, R.identity, R, A)) == FAILED

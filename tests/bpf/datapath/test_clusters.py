@@ -28,6 +28,8 @@ from laboratory.datapath.rig import (
     GATEWAY,
     HOST,
     INGRESS,
+    LINK_PROGRAMS,
+    NAT_PROGRAMS,
     OTHER_NODE,
     REMOTE_NODE,
     TC_ACT_OK,
@@ -71,7 +73,7 @@ def join(here: Node, ids: tuple[int, ...] = (1, 2, 3), bits: int = 8, *, tunnels
 
 @pytest.fixture(scope="module")
 def opened() -> Iterator[Tunnel]:
-    with open_tunnel() as made:
+    with open_tunnel(programs=LINK_PROGRAMS | {"from_overlay", "to_overlay"}) as made:
         yield made
 
 
@@ -164,7 +166,8 @@ def test_highest_identity_is_not_truncated_in_vxlan_header(tunnel: Tunnel) -> No
 @pytest.fixture(scope="module", params=[True, False], ids=["overlay", "native"])
 def member(request: pytest.FixtureRequest) -> Iterator[Node]:
     """A node that masquerades, and whose pod may do anything."""
-    with node(variables={"masquerades": 1, "is_native": not request.param}, has_overlay=request.param) as here:
+    variables, programs = {"masquerades": 1, "is_native": not request.param}, NAT_PROGRAMS | {"to_pod", "to_overlay"}
+    with node(variables=variables, has_overlay=request.param, programs=programs) as here:
         populate(here)
         here.allow(A, EGRESS)
         here.allow(A, INGRESS)

@@ -11,6 +11,7 @@ from laboratory.datapath.rig import (
     INGRESS,
     NODE,
     OTHER_NODE,
+    POD_PROGRAMS,
     TC_ACT_OK,
     TC_ACT_REDIRECT,
     TC_ACT_SHOT,
@@ -126,7 +127,7 @@ def test_longest_ipcache_prefix_determines_peer_identity(here: Node) -> None:
 
 
 def test_traffic_to_remote_pod_is_dropped_without_overlay() -> None:
-    with node(has_overlay=False) as lonely:
+    with node(has_overlay=False, programs=POD_PROGRAMS) as lonely:
         populate(lonely)
         lonely.allow(A, EGRESS)
         assert reason_of(lonely, "from_pod", tcp(A, R), "lxc1") == DropReason.NO_OVERLAY

@@ -53,7 +53,10 @@ CASES = {
 
 @pytest.fixture(scope="module")
 def strict():
-    with node(variables={"wireguard_port": DEFAULT_PORT, "encrypts": 1, "is_strict": 1}) as made:
+    with node(
+        variables={"wireguard_port": DEFAULT_PORT, "encrypts": 1, "is_strict": 1},
+        programs=frozenset({"from_uplink", "to_uplink"}),
+    ) as made:
         populate(made)
         with made.objects.map(maps.ENCRYPTED) as table:
             table.update_many([(prefix_key(prefix), kind) for prefix, kind in PREFIXES.items()])

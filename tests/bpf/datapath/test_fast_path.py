@@ -20,6 +20,7 @@ from laboratory.datapath.rig import (
     B6,
     EGRESS,
     INGRESS,
+    POD_PROGRAMS,
     TC_ACT_REDIRECT,
     TC_ACT_SHOT,
     A,
@@ -42,6 +43,10 @@ TRACES = {"overlay_mtu": 1450, "trace_ticks": 3600 * TICKS_PER_SECOND, "ticks_pe
 """Configuration in which flows are traced when TCP begins or ends, and not by the clock."""
 SPENT = TRACES | {"event_rate": 1, "event_burst": 0}
 """As TRACES, without event budget."""
+ACK = TCP(sport=40000, dport=80, flags="A")
+WITH_OPTIONS = sent(A, B, ACK, options=IP(options=b"\x01\x01\x01\x00").options)
+TINY = [sent(A, B, UDP(sport=40000, dport=80), payload=bytes(size)) for size in range(3)]
+LARGE = [sent(A, R, ACK, payload=bytes(size)) for size in (10, 1380, 1400, 1450)]
 
 
 class Pair(NamedTuple):
@@ -53,7 +58,10 @@ class Pair(NamedTuple):
 
 @pytest.fixture(scope="module", params=[TRACES, SPENT], ids=["reported", "spent"])
 def loaded_pair(request: pytest.FixtureRequest) -> Iterator[Pair]:
-    with node(variables=request.param) as short, node(variables=request.param | {"has_fast_path": 0}) as long:
+    with (
+        node(variables=request.param, programs=POD_PROGRAMS) as short,
+        node(variables=request.param | {"has_fast_path": 0}, programs=POD_PROGRAMS) as long,
+    ):
         yield Pair(short, long)
 
 
@@ -96,7 +104,10 @@ def segment(random: Random, pods: tuple[Pod, Pod]) -> Step:
     else:
         flags = random.choice(("S", "SA", "A", "A", "A", "PA", "A", "FA", "R", "RA", "AU", "", "SF"))
         numbers = {"seq": random.choice((0, 7, 1 << 31)), "ack": random.choice((0, 8, 1 << 31))}
-        frame = sent(*ends, TCP(sport=ports[0], dport=ports[1], flags=flags, **numbers))
+        if flags:
+            frame = tcp(*ends, *ports, flags, **numbers)
+        else:
+            frame = sent(*ends, TCP(sport=ports[0], dport=ports[1], flags=0, **numbers))
     return Step(bent(random, frame), ends[0].device)
 
 
@@ -136,15 +147,13 @@ def step(random: Random) -> Step:
             flags = random.choice(("S", "A", "A", "PA", "FA"))
             return Step(tcp(A, random.choice((R, R, W)), flags=flags), "lxc1")
         case 2:
-            options = IP(src=A.address, dst=B.address, options=b"\x01\x01\x01\x00")
-            return Step(sent(A, B, TCP(sport=40000, dport=80, flags="A"), options=options.options), "lxc1")
+            return Step(WITH_OPTIONS, "lxc1")
         case 3:
-            return Step(sent(A, B, UDP(sport=40000, dport=80), payload=bytes(random.randrange(3))), "lxc1")
+            return Step(random.choice(TINY), "lxc1")
         case 4 | 5 | 6 | 7:
             return segment(random, (A6, B6))
         case 8:
-            payload = bytes(random.choice((10, 1380, 1400, 1450)))
-            return Step(sent(A, R, TCP(sport=40000, dport=80, flags="A"), payload=payload), "lxc1")
+            return Step(random.choice(LARGE), "lxc1")
         case _:
             return segment(random, (A, B))
 

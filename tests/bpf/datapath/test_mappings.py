@@ -9,7 +9,7 @@ from cilia.abi.structs import CtEntry
 from cilia.datapath.clock import CoarseClock
 from cilia.datapath.maps import Map
 from laboratory.datapath.packets import echo, tcp, udp
-from laboratory.datapath.rig import A6, EGRESS, W6, A, B, Node, Pod, W, node, populate, reset
+from laboratory.datapath.rig import A6, EGRESS, POD_PROGRAMS, W6, A, B, Node, Pod, W, node, populate, reset
 from services.agent.network.nat.gc import NatGc
 
 FAMILIES = [(A, W), (A6, W6)]
@@ -18,7 +18,7 @@ IDS = ["IPv4", "IPv6"]
 
 @pytest.fixture(scope="module")
 def router() -> Iterator[Node]:
-    with node(variables={"masquerades": 1}) as made:
+    with node(variables={"masquerades": 1}, programs=POD_PROGRAMS | {"to_uplink"}) as made:
         yield made
 
 

@@ -21,9 +21,11 @@ from laboratory.datapath.rig import (
     GATEWAY_MAC,
     HOST,
     INGRESS,
+    NAT_PROGRAMS,
     NODE,
     NODE6,
     OTHER_NODE,
+    POD_PROGRAMS,
     REMOTE_NODE,
     TC_ACT_REDIRECT,
     TC_ACT_SHOT,
@@ -49,7 +51,7 @@ NODE_WITH_LABELS = 2 << 24 | 5
 
 @pytest.fixture(scope="module")
 def router() -> Iterator[Node]:
-    with node(variables={"masquerades": 1}) as made:
+    with node(variables={"masquerades": 1}, programs=NAT_PROGRAMS) as made:
         made.set_ports(FIRST, LAST)
         yield made
 
@@ -245,7 +247,11 @@ def test_non_masquerade_destinations_see_pod_ip(here: Node, pod: Pod, world: Pod
 @pytest.mark.parametrize("identity", [REMOTE_NODE, NODE_WITH_LABELS], ids=["a node", "a node with labels"])
 @pytest.mark.parametrize("is_native", [False, True], ids=["overlay", "native"])
 def test_traffic_to_nodes_keeps_pod_ip_only_with_native_routing(identity: int, is_native: bool) -> None:
-    with node(variables={"masquerades": 1, "is_native": is_native}, has_overlay=not is_native) as here:
+    with node(
+        variables={"masquerades": 1, "is_native": is_native},
+        has_overlay=not is_native,
+        programs=POD_PROGRAMS | {"to_uplink"},
+    ) as here:
         populate(here)
         here.allow(A, EGRESS)
         here.locate(OTHER_NODE, identity)

@@ -13,7 +13,7 @@ from cilia.abi.kinds import MapKind
 from cilia.abi.structs import NatTurn, NatUsage
 from laboratory.datapath import packets
 from laboratory.datapath.packets import echo, tcp, udp
-from laboratory.datapath.rig import HOST, NODE, SIZES, A, B, Node, Pod, W, empty, mapped, node
+from laboratory.datapath.rig import HOST, NAT_PROGRAMS, NODE, SIZES, A, B, Node, Pod, W, empty, mapped, node
 from tests.bpf.datapath.masquerading import (
     FAMILIES,
     FIRST,
@@ -307,7 +307,7 @@ def test_answered_dns_queries_from_new_ports_never_exhaust_nat_quota(here: Node)
 
 def test_full_nat_map_reclaims_mappings_of_sending_pod() -> None:
     variables = {"masquerades": 1}
-    with node(variables=variables, max_entries={**SIZES, "cilia_nat": 64}) as here:
+    with node(variables=variables, max_entries={**SIZES, "cilia_nat": 64}, programs=NAT_PROGRAMS) as here:
         renewed(here)
         many_ports(here)
         port, sent = 0, 0

@@ -13,6 +13,7 @@ from laboratory.datapath.rig import (
     GATEWAY6,
     HOST,
     INGRESS,
+    LINK_PROGRAMS,
     NODE,
     NODE6,
     OTHER_NODE,
@@ -162,7 +163,7 @@ def test_addresses_adjacent_to_martian_ranges_pass(here: Node, address: str) -> 
 
 @pytest.mark.parametrize("is_native", [0, 1], ids=["overlay", "native"])
 def test_pod_packet_to_tunnel_port_is_dropped_in_every_flow_state(is_native: int) -> None:
-    with node(variables={"is_native": is_native}, has_overlay=not is_native) as here:
+    with node(variables={"is_native": is_native}, has_overlay=not is_native, programs=LINK_PROGRAMS) as here:
         populate(here)
         here.allow(A, EGRESS)
         here.allow(A, INGRESS)

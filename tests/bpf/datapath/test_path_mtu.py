@@ -37,7 +37,7 @@ IPV4_HEADERS, IPV6_HEADERS = 28, 48
 
 @pytest.fixture(scope="module")
 def narrow() -> Iterator[Node]:
-    with node(variables={"overlay_mtu": MTU}) as made:
+    with node(variables={"overlay_mtu": MTU}, programs=POD_PROGRAMS) as made:
         yield made
 
 

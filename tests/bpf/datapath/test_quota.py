@@ -67,12 +67,13 @@ class Agent:
 
 
 @pytest.fixture
-def agent() -> Iterator[Agent]:
+def agent(request: pytest.FixtureRequest) -> Iterator[Agent]:
+    """An indirect parameter names the programs to load."""
     with ExitStack() as stack:
         here = stack.enter_context(
             node(
                 max_entries=SIZES | {"cilia_ct4": ENTRIES, "cilia_ct6": ENTRIES},
-                programs=POD_PROGRAMS | {"from_uplink"},
+                programs=getattr(request, "param", POD_PROGRAMS),
             )
         )
         populate(here)
@@ -117,6 +118,7 @@ async def test_flow_counts_once_against_conntrack_quota(agent: Agent) -> None:
     assert (agent.held(A), agent.held(B), agent.held(B, IN)) == (1, 0, 0)
 
 
+@pytest.mark.parametrize("agent", [POD_PROGRAMS | {"from_uplink"}], ids=["uplink"], indirect=True)
 async def test_inbound_flows_count_against_separate_ingress_conntrack_quota(
     agent: Agent,
 ) -> None:

@@ -14,6 +14,8 @@ from laboratory.datapath.packets import tcp
 from laboratory.datapath.rig import (
     EGRESS,
     INGRESS,
+    LINK_PROGRAMS,
+    POD_PROGRAMS,
     TC_ACT_REDIRECT,
     TC_ACT_SHOT,
     A,
@@ -62,7 +64,7 @@ BURST = 200
 
 @pytest.fixture(scope="module")
 def talkative() -> Iterator[Node]:
-    with node(variables={"trace_ticks": TICKS_PER_SECOND // 4}) as made:
+    with node(variables={"trace_ticks": TICKS_PER_SECOND // 4}, programs=POD_PROGRAMS) as made:
         yield made
 
 
@@ -108,7 +110,8 @@ def test_long_lived_flow_emits_trace_events_periodically(traced: Node) -> None:
 @pytest.fixture(scope="module")
 def limited() -> Iterator[Node]:
     budget = {"event_rate": LIMIT, "event_burst": BURST, "node_event_rate": LIMIT, "node_event_burst": BURST}
-    with node(variables={**budget, "ticks_per_second": TICKS_PER_SECOND}) as made:
+    programs = LINK_PROGRAMS | {"from_uplink"}
+    with node(variables={**budget, "ticks_per_second": TICKS_PER_SECOND}, programs=programs) as made:
         yield made
 
 

@@ -15,6 +15,7 @@ from laboratory.datapath.rig import (
     EGRESS,
     GATEWAY_MAC,
     INGRESS,
+    LINK_PROGRAMS,
     OTHER_NODE,
     TC_ACT_OK,
     TC_ACT_REDIRECT,
@@ -58,7 +59,7 @@ def ends(request: pytest.FixtureRequest) -> Ends:
 
 @pytest.fixture(scope="module")
 def opened() -> Iterator[Tunnel]:
-    with open_tunnel({"marks_direct_flows": 1}) as made:
+    with open_tunnel({"marks_direct_flows": 1}, programs=LINK_PROGRAMS | {"from_overlay"}) as made:
         yield made
 
 

@@ -1,4 +1,4 @@
-"""Structure of the data plane: a missing stage, next hops, packet marks, and quota batches."""
+"""Structure of the data plane: a missing stage, a reused entry, next hops, marks and quotas."""
 
 import struct
 from contextlib import closing
@@ -8,6 +8,7 @@ from scapy.layers.inet import TCP, UDP
 
 from cilia.abi import maps
 from cilia.abi.enums import DropReason, EndpointFlag, Hook, NextHopKind
+from cilia.abi.structs import Ct4Key
 from cilia.datapath.clock import TICKS_PER_SECOND, CoarseClock
 from cilia.datapath.programs import skb_context
 from laboratory.datapath.edge import wire_up
@@ -17,6 +18,7 @@ from laboratory.datapath.rig import (
     B6,
     EGRESS,
     INGRESS,
+    NAT_PROGRAMS,
     NODE,
     POD_PROGRAMS,
     SIZES,
@@ -83,6 +85,25 @@ def test_missing_tail_call_program_drops_packet_with_reason(compiled):
         assert here.counted(DropReason.MISSING_STAGE, Hook.FROM_POD) == 1
         assert here.run("from_pod", udp(A, B), "lxc1").retval == TC_ACT_REDIRECT
         assert here.run("without_policy", udp(A, B), "lxc1").retval == TC_ACT_REDIRECT, "a known flow needs no policy"
+
+
+def test_packet_is_dropped_if_its_conntrack_entry_is_reused_during_lookup(compiled):
+    def deliver():
+        return here.run("from_pod", tcp(A, B, flags="PA"), "lxc1").retval
+
+    key = Ct4Key((0x0A01000A, 0x0A01000B), (40000, 80), 6)
+    with node(compiled, variables={"reused": key.pack(), "has_fast_path": 0}, programs=POD_PROGRAMS) as here:
+        populate(here)
+        here.allow(A, EGRESS)
+        here.allow(B, INGRESS)
+        assert here.run("from_pod", tcp(A, B), "lxc1").retval == TC_ACT_REDIRECT
+        assert deliver() == TC_ACT_REDIRECT
+        here.events()
+        assert deliver() == TC_ACT_SHOT
+        (event,) = here.events()
+        assert event.reason == DropReason.CT_REUSED
+        assert here.counted(DropReason.CT_REUSED, Hook.FROM_POD) == 1
+        assert deliver() == TC_ACT_REDIRECT  # decided anew
 
 
 @pytest.mark.parametrize(
@@ -186,7 +207,7 @@ def test_load_balanced_packet_skips_masquerade_despite_extra_firewall_mark_bits(
 
 
 def test_masqueraded_reply_is_dropped_once_its_source_becomes_node_address():
-    with node(variables={"masquerades": 1}) as here:
+    with node(variables={"masquerades": 1}, programs=NAT_PROGRAMS) as here:
         populate(here)
         allow_all(here)
         here.run("from_pod", udp(A, W, 40000, 53), "lxc1")

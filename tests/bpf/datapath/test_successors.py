@@ -11,6 +11,7 @@ from laboratory.datapath.rig import (
     B6,
     EGRESS,
     INGRESS,
+    POD_PROGRAMS,
     R6,
     TC_ACT_SHOT,
     A,
@@ -28,7 +29,7 @@ OTHER = 1099
 
 @pytest.fixture(scope="module")
 def native() -> Iterator[Node]:
-    with node(variables={"is_native": 1}, has_overlay=False) as here:
+    with node(variables={"is_native": 1}, has_overlay=False, programs=POD_PROGRAMS | {"from_uplink"}) as here:
         yield here
 
 

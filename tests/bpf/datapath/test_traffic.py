@@ -19,6 +19,7 @@ from laboratory.datapath.rig import (
     EGRESS,
     GATEWAY,
     INGRESS,
+    LINK_PROGRAMS,
     NODE,
     OTHER_NODE,
     A,
@@ -34,6 +35,7 @@ FAR_GATEWAY = "10.2.0.1"
 NEW_ADDRESS = "192.0.2.77"
 ALLOWED_SECONDS = 5.0
 DENIED_SECONDS = 0.4
+PROGRAMS = LINK_PROGRAMS | {"from_overlay"}
 
 
 class Wired(NamedTuple):
@@ -44,12 +46,18 @@ class Wired(NamedTuple):
 
 
 @contextmanager
-def wired(ipv4: str, gateway: str, *pods: Pod, variables: dict[str, int] | None = None) -> Iterator[Wired]:
+def wired(
+    ipv4: str,
+    gateway: str,
+    *pods: Pod,
+    variables: dict[str, int] | None = None,
+    programs: frozenset[str] | None = PROGRAMS,
+) -> Iterator[Wired]:
     """Give each pod a namespace with an address and a route by the gateway, and put the programs in
     their places.
     """
     with ExitStack() as stack:
-        here = stack.enter_context(node(ipv4=ipv4, gateway=gateway, pods=pods, variables=variables))
+        here = stack.enter_context(node(ipv4=ipv4, gateway=gateway, pods=pods, variables=variables, programs=programs))
         namespaces = []
         for pod in pods:
             inside = stack.enter_context(Namespace())

@@ -4,6 +4,7 @@ import socket
 import time
 from collections.abc import Iterator, Mapping
 from contextlib import ExitStack, closing, contextmanager
+from functools import cache
 from typing import NamedTuple
 
 import pytest
@@ -28,6 +29,7 @@ from laboratory.datapath.rig import (
     NODE6,
     OTHER_NODE,
     OTHER_NODE6,
+    POD_PROGRAMS,
     R6,
     REMOTE_NODE,
     A,
@@ -51,6 +53,13 @@ FRESH, FRESH6 = Pod("10.2.0.99", 1007), Pod("fd00:2::99", 1007)
 """A pod of the other node that the ipcache doesn't know yet."""
 
 
+@cache
+def outer_headers(mac: str, source: str, key: int, frame_bytes: int) -> bytes:
+    """Return the headers before a tunnelled frame. They are cached, because scapy is slow."""
+    head = Ether(dst=mac) / IP(src=source, dst=NODE) / UDP(sport=50000, dport=8472, chksum=0)
+    return bytes(head / VXLAN(vni=key, flags=8) / Raw(bytes(frame_bytes))).removesuffix(bytes(frame_bytes))
+
+
 class Tunnel:
     """The other end of the node's uplink, where VXLAN packets of any make can be sent."""
 
@@ -65,8 +74,7 @@ class Tunnel:
 
     def send(self, outer: str, key: int, frame: bytes) -> None:
         """Send a frame as the packet of a node, under a tunnel's key."""
-        head = Ether(dst=self._mac) / IP(src=outer, dst=NODE) / UDP(sport=50000, dport=8472, chksum=0)
-        self._socket.send(bytes(head / VXLAN(vni=key, flags=8) / Raw(frame)))
+        self._socket.send(outer_headers(self._mac, outer, key, len(frame)) + frame)
 
     def event(self, outer: str, key: int, source: Pod, target: Pod) -> Event:
         """Send the first packet of a new flow and return what is reported about it."""
@@ -107,7 +115,7 @@ def open_tunnel(variables: Mapping[str, int] | None = None, programs: frozenset[
 
 @pytest.fixture(scope="module")
 def tunnel() -> Iterator[Tunnel]:
-    with open_tunnel() as made:
+    with open_tunnel(programs=POD_PROGRAMS | {"from_overlay"}) as made:
         yield made
 
 

@@ -3,7 +3,7 @@
 import pytest
 
 from laboratory.datapath.packets import tcp
-from laboratory.datapath.rig import EGRESS, INGRESS, A, B, R, W, node, populate
+from laboratory.datapath.rig import EGRESS, INGRESS, POD_PROGRAMS, A, B, R, W, node, populate
 from tests.unit.agent.monitoring.flows.test_naming import named
 
 pytestmark = pytest.mark.usefixtures("one_cpu")
@@ -67,7 +67,7 @@ def test_verdict_event_includes_next_hop(here, peer, next_hop):
 def test_only_flows_through_encrypted_tunnel_are_reported_encrypted(here):
     here.allow(A, EGRESS)
     assert not flow_of(here, tcp(A, R, 40000)).encrypted
-    with node(variables={"wireguard_port": 51871, "encrypts": True}) as sender:
+    with node(variables={"wireguard_port": 51871, "encrypts": True}, programs=POD_PROGRAMS) as sender:
         populate(sender)
         assert not any(flow_of(sender, tcp(A, R, port)).encrypted for port in (40000, 40001)), "denied"
         sender.allow(A, EGRESS)

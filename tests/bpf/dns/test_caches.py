@@ -14,12 +14,12 @@ from cilia.abi import maps
 from cilia.abi.enums import DnsOutcome
 from cilia.abi.structs import DnsCache, DnsSetKey
 from laboratory.datapath.rig import SIZES, node
-from laboratory.dns.scene import dns_rule, open_scene, record, response, to_fqdns, wire
+from laboratory.dns.scene import DNS_PROGRAMS, dns_rule, open_scene, record, response, to_fqdns, wire
 
 
 def test_concurrent_dns_learning_on_two_cpus_loses_no_addresses():
     cpus, together = sorted(os.sched_getaffinity(0)), Barrier(2, timeout=60)
-    with node(variables={"dns_address_sets": 32}) as made, open_scene(made, False) as scene:
+    with node(variables={"dns_address_sets": 32}, programs=DNS_PROGRAMS) as made, open_scene(made, False) as scene:
         scene.enforce(dns_rule("*"))
 
         def learn(side):
@@ -42,7 +42,10 @@ def test_concurrent_dns_learning_on_two_cpus_loses_no_addresses():
 
 
 def test_agent_warns_of_full_dns_maps_and_frees_entries_of_deleted_pods():
-    with node(max_entries=SIZES | {maps.DNS_NAMES.name: 1}) as made, open_scene(made, False) as first:
+    with (
+        node(max_entries=SIZES | {maps.DNS_NAMES.name: 1}, programs=DNS_PROGRAMS) as made,
+        open_scene(made, False) as first,
+    ):
         second = copy(first)
         second.client = first.neighbour
         pods = [first.endpoint(), second.endpoint()]

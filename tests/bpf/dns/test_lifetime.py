@@ -9,7 +9,7 @@ from cilia.abi.enums import DnsOutcome, DnsWays, PolicyPrecedence
 from cilia.contracts.tables import PolicyEntry
 from laboratory.datapath.packets import sent
 from laboratory.datapath.rig import WORLD, Pod, node
-from laboratory.dns.scene import ALLOW, dns_rule, open_scene, plain, record, response, to_fqdns
+from laboratory.dns.scene import ALLOW, DNS_PROGRAMS, dns_rule, open_scene, plain, record, response, to_fqdns
 
 ANY = dns_rule("*")
 
@@ -145,7 +145,7 @@ def test_dns_name_with_many_rotating_ips_evicts_only_its_own_ips(scene):
 
 def test_dns_answer_too_large_for_smallest_cache_quota_becomes_servfail():
     variables = {"dns_name_sets": 1, "dns_address_sets": 1, "dns_denial_rcode": dns.rcode.REFUSED}
-    with node(variables=variables) as small, open_scene(small, False) as scene:
+    with node(variables=variables, programs=DNS_PROGRAMS) as small, open_scene(small, False) as scene:
         scene.enforce(dns_rule("*.test"), to_fqdns("n*.test"))
         assert from_wire(scene.ask(make_query("denied", "A"))).rcode() == dns.rcode.REFUSED
         scene.learn("closed.test", 99)

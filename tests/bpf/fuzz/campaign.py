@@ -10,7 +10,7 @@ from typing import Final, NamedTuple
 
 from cilia.abi.enums import CtState, EventKind, Hook, NextHopKind
 from cilia.abi.structs import Ct4Key, Ct6Key, CtEntry, CtSide, CtTwin, Event
-from laboratory.datapath.rig import Node, Pod, node, reset
+from laboratory.datapath.rig import LINK_PROGRAMS, Node, Pod, node, reset
 from tests.bpf.fuzz import frames
 from tests.bpf.fuzz.model import Flow, FlowKey, L4Address, Model, Traffic
 from tests.bpf.fuzz.nearly import nearly
@@ -41,7 +41,7 @@ class Difference(AssertionError):
 @contextmanager
 def laboratory() -> Iterator[Node]:
     """Give a node with the pods of the worlds, on which no second passes."""
-    with node(pods=PODS, variables={"ticks_per_second": 10**6}) as made:
+    with node(pods=PODS, variables={"ticks_per_second": 10**6}, programs=LINK_PROGRAMS | {"from_overlay"}) as made:
         yield made
 
 

@@ -167,7 +167,7 @@ def _seen(event: Event) -> Seen:
 @contextmanager
 def arena() -> Iterator[Arena]:
     """Load the data plane; nothing is realised yet."""
-    with rig.node() as node:
+    with rig.node(programs=rig.POD_PROGRAMS) as node:
         rig.populate(node)
         for pod in (A, B):
             node.slots.store_u64(pod.slot, 0, rig.CURRENT)

@@ -33,7 +33,7 @@ class End:
     """A node with one pod that may talk to all."""
 
     def __init__(self, stack, driver, address, gateway, pod):
-        self.node, (self.pod,) = stack.enter_context(wired(address, gateway, pod, variables=STRICT))
+        self.node, (self.pod,) = stack.enter_context(wired(address, gateway, pod, variables=STRICT, programs=None))
         self.stack, self.address, self.inside = stack, address, self.node.namespace.inside
         self.devices = WireguardDevices(driver, has_ipv6=False)
         stack.callback(self.remove, 0, 1)
