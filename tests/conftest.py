@@ -9,12 +9,15 @@ import gc
 import logging
 import os
 from contextlib import ExitStack
+from unittest.mock import patch
 
 import pytest
 from hypothesis import HealthCheck, settings
 
 settings.register_profile("untimed", settings.default, deadline=None, suppress_health_check=[HealthCheck.too_slow])
 settings.load_profile("untimed")
+# Hypothesis would parse the source of each imported module for literals to try, in every worker.
+patch("hypothesis.internal.conjecture.providers.is_local_module_file", lambda _: False).start()
 os.environ["LANGUAGE"] = "C"  # or argparse searches the disk for a translation of each of its texts
 
 

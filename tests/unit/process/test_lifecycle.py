@@ -75,6 +75,12 @@ async def test_signal_triggers_graceful_shutdown() -> None:
             await supervise({"forever": forever}, stop=stop)
 
 
+@pytest.fixture(autouse=True)
+def keep_gc_settings(monkeypatch: pytest.MonkeyPatch) -> None:
+    """A component's settings for the garbage collector would slow down all later tests."""
+    monkeypatch.setattr("cilia.process.lifecycle.limit_gc_stalls", lambda: None)
+
+
 def test_process_exits_with_one_line_message_on_known_error(capsys: pytest.CaptureFixture[str]) -> None:
     async def run(_config: Config) -> None:
         raise Unavailable("bus", "no connection to nats://127.0.0.1:1")
