@@ -6,6 +6,7 @@ https://docs.nats.io/reference/reference-protocols/nats-protocol.
 
 import asyncio
 import json
+import re
 from collections import Counter
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
@@ -52,9 +53,10 @@ class NatsServer:
         self.messages = 0
         """Messages that clients sent."""
         self._numbers = count(1)
-        self._exact: dict[str, dict[Subscription, str]] = {}
-        self._patterns: dict[Subscription, str] = {}
-        """Subscription -> its subject up to the first wildcard, which rules out most messages."""
+        self._order = count()
+        self._exact: dict[str, dict[Subscription, int]] = {}
+        self._patterns: dict[str, dict[Subscription, int]] = {}
+        """Subject up to the first wildcard -> subscription -> its place in the delivery order."""
 
     def accept(self) -> "Client":
         """Return the protocol of a new connection."""
@@ -69,15 +71,15 @@ class NatsServer:
 
     def add(self, subscription: Subscription) -> None:
         """Add a subscription."""
-        self._place(subscription)[subscription] = subscription.subject.partition("*")[0].removesuffix(">")
+        self._place(subscription)[subscription] = next(self._order)
 
     def remove(self, subscription: Subscription) -> None:
         """Remove a subscription."""
         self._place(subscription).pop(subscription, None)
 
-    def _place(self, subscription: Subscription) -> dict[Subscription, str]:
+    def _place(self, subscription: Subscription) -> dict[Subscription, int]:
         if "*" in subscription.subject or subscription.subject.endswith(">"):
-            return self._patterns
+            return self._patterns.setdefault(re.sub(r"[^.]*[*>].*", "", subscription.subject), {})
         return self._exact.setdefault(subscription.subject, {})
 
     def route(self, sender: "Client", subject: str, reply: str, headers: bytes, payload: bytes) -> None:
@@ -102,9 +104,14 @@ class NatsServer:
             member.client.deliver(member.sid, subject, reply, headers, payload)
 
     def _matches(self, subject: str) -> list[Subscription]:
-        tokens = subject.split(".")
-        candidates = [each for each, prefix in self._patterns.items() if subject.startswith(prefix)]
-        return [*self._exact.get(subject, ()), *(each for each in candidates if matches(each.subject, tokens))]
+        tokens, prefix = subject.split("."), ""
+        candidates: dict[Subscription, int] = {}
+        for token in tokens:
+            if found := self._patterns.get(prefix):
+                candidates |= found
+            prefix += f"{token}."
+        matching = [each for each in candidates if matches(each.subject, tokens)]
+        return [*self._exact.get(subject, ()), *sorted(matching, key=candidates.__getitem__)]
 
 
 def matches(pattern: str, tokens: Sequence[str]) -> bool:
