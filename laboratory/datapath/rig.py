@@ -278,7 +278,8 @@ class Node:
     def fragments(self) -> int:
         """Return how many fragmented packets are remembered."""
         with self.objects.map(maps.FRAGMENTS) as fragments:
-            return sum(any(each.source) for _, each in fragments.items())
+            sources = struct.iter_unpack(f"16s{fragments.layout.value.size - 16}x", fragments.dump()[1])
+            return sum(source != bytes(16) for (source,) in sources)
 
     def forget_fragments(self) -> None:
         """Have no fragmented packet remembered."""

@@ -30,13 +30,16 @@ from tests.fakes.etcd import FakeEtcd
 
 KEYS = Keys("test")
 STALE, DEAD, HOUR = 30.0, 7200.0, 3600.0
+SHORT_DEAD = 600.0
+"""The dead-node timeout of the tests that wait for a multiple of it."""
 N1, N2, N3 = (NodeName(f"n{number}") for number in (1, 2, 3))
 
 
 class Cluster:
     """An etcd, a bus, and agents that send heartbeats unless they are told not to."""
 
-    def __init__(self) -> None:
+    def __init__(self, dead_seconds: float = DEAD) -> None:
+        self.dead_seconds = dead_seconds
         self.broker, self.etcd = Broker(), FakeEtcd(now)
         self.etcd.set(KEYS.pool("default"), msgspec.json.encode(Pool("10.244.0.0/16", 26)))
         self.lead("a")
@@ -97,7 +100,7 @@ class Leader:
             removal=NodeRemover(cluster.etcd, KEYS, self.cache, Random(1)),
             leader_fence=leader_fence(KEYS, "ipam", replica),
             stale_seconds=STALE,
-            dead_seconds=DEAD,
+            dead_seconds=cluster.dead_seconds,
             clock=now,
             wall_ns=lambda: int(now() * 1e9),
         )
@@ -173,9 +176,9 @@ async def test_node_is_removed_after_missing_heartbeats_for_dead_node_timeout() 
 def test_long_control_plane_outage_removes_no_node(absent: str) -> None:
     @in_fake_time
     async def run() -> None:
-        cluster = Cluster()
+        cluster = Cluster(SHORT_DEAD)
         async with led(cluster) as leader:
-            await asyncio.sleep(HOUR)
+            await asyncio.sleep(SHORT_DEAD / 2)
             before = cluster.truth()
             leads = "ipam" not in absent and absent != "all"
         if absent in ("bus", "all"):
@@ -185,12 +188,12 @@ def test_long_control_plane_outage_removes_no_node(absent: str) -> None:
         async with running(
             cluster, *((leader.follow, leader.heartbeats.run) if leads and not cluster.etcd.away else ())
         ):
-            await asyncio.sleep(3 * DEAD)
+            await asyncio.sleep(3 * SHORT_DEAD)
         assert cluster.truth() == before
         cluster.etcd.away, cluster.broker.loses = False, lambda _: False
         leader.bus.reconnect()
         async with running(cluster, leader.follow, leader.heartbeats.run):
-            await asyncio.sleep(HOUR)
+            await asyncio.sleep(SHORT_DEAD)
             assert (cluster.truth(), cluster.stale(), cluster.refused) == (before, set(), [])
 
     run()
@@ -211,11 +214,11 @@ async def test_silent_node_is_marked_stale_after_etcd_outage_ends() -> None:
 
 @in_fake_time
 async def test_deposed_ipam_leader_cannot_remove_nodes_or_mark_them_stale() -> None:
-    cluster = Cluster()
+    cluster = Cluster(SHORT_DEAD)
     async with led(cluster):
         cluster.lead("b")
         before, cluster.silent = cluster.truth(), {N1}
-        await asyncio.sleep(2 * DEAD)
+        await asyncio.sleep(2 * SHORT_DEAD)
         assert (cluster.truth(), cluster.stale()) == (before, set())
 
 
