@@ -162,11 +162,11 @@ def _ipcache(
     held = {
         _cidr(key): (value["identity"], value["tunnel"])
         for key, value in _map(cluster, node, "cilia_ipcache")
-        if key["prefixlen"] == 128 or _is_unknown_pod(value["identity"])
+        if key["prefixlen"] == 128 or is_unknown_pod(value["identity"])
         if ip_address(str(key["address"])) not in cluster.layout.hub_addresses  # barred by a setting
         if value["flags"] != CLOSED.flags  # etcd does not record which blocks were in use
     }
-    with_flows = {each for each, (identity, _) in held.items() if _is_unknown_pod(identity) and "/" not in each}
+    with_flows = {each for each, (identity, _) in held.items() if is_unknown_pod(identity) and "/" not in each}
     held = {address: entry for address, entry in held.items() if address not in with_flows - wanted.keys()}
     own = {address for address, (identity, _) in held.items() if identity == Reserved.HOST}  # more than etcd knows
     held = {address: entry for address, entry in held.items() if address in wanted or address not in own}
@@ -189,7 +189,8 @@ def _abroad(keys: Keys, records: list[Record]) -> Abroad:
     return Abroad(places, {address: (each.identity, nodes[each.node].ipv4) for each in pods for address in _both(each)})
 
 
-def _is_unknown_pod(identity: int | str) -> bool:
+def is_unknown_pod(identity: int | str) -> bool:
+    """Return True for the identity that a cluster's pods have if no policy tells them apart."""
     return int(identity) < PREFIX_SCOPE and int(identity) % (1 << Numbering().shift) == Reserved.POD
 
 

@@ -328,6 +328,21 @@ SUITES: Final = _with_paths(
         packages=("http", "bgp", "dns", "systemd"),
     ),
     Suite(
+        "soak",
+        "two clusters with all features on, under traffic and changes; each kind of fault once",
+        "python -m tests.soak --minutes 0 --seed 1",
+        minutes=6,
+        packages=("http", "bgp", "dns"),
+    ),
+    Suite(
+        "soak-long",
+        "the soak for 90 minutes with a random seed; the use of resources must level off",
+        "python -m tests.soak --minutes 90",
+        minutes=94,
+        in_ci=InCi.NEVER,
+        packages=("http", "bgp", "dns"),
+    ),
+    Suite(
         "manual",
         "the examples of the guides, run as they are printed",
         "pytest tests/cluster/manual",
