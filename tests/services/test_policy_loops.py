@@ -80,6 +80,9 @@ class OneRule:
         rows = gone | {key: entry for key, entry in entries.items() if before.get(key) != entry}
         return ResolvedChanges(frozenset(key.subject for key in rows), rows)
 
+    def is_quick(self, events: Sequence[Event]) -> bool:
+        return False
+
     def size(self, subject: Identity) -> int:
         return len(self.rows.get(str(subject), {}))
 
