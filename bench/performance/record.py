@@ -30,6 +30,7 @@ BENCHMARKS: Final[dict[str, tuple[str, ...]]] = {
     "nodes": (),
     "services": (),
     "scale": ("--full",),
+    "agent": (),
     "dns": (),
     "http": (),
     "kubernetes": (),
