@@ -187,9 +187,8 @@ async def open_subsystems(
     if k8s:
         add(_open_rollout(config, kernel, bus, health, added))
         k8s.machine_changed.subscribe(add(own or NodeOverrides(config, Machine())).observe)
-    # Loops start, and the status lists them, in this order. All other features follow as added.
     core = [node, host, ipcache, routes, nat, policy, conntrack, drift, endpoints, flows, cni, lb, mesh, sockets]
-    ordered = [*dict.fromkeys([kernel, *core, probes, *added])]
+    ordered = [*dict.fromkeys([kernel, *core, probes, *added])]  # loops start, and status lists them, in this order
     return [*ordered, ApiSubsystem(config, kernel, node, endpoints, policy, ipcache, flows.sinks, metrics, ordered)]
 
 
