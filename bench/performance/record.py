@@ -67,10 +67,17 @@ def describe_machine() -> str:
     return f"{cores}, {memory_gib:.0f} GiB of memory, Linux {kernel} and Python {platform.python_version()}"
 
 
+def find_measured_commit() -> str:
+    """Return the code's commit. Results that were just recorded do not make it ``-dirty``."""
+    command = ("git", "diff", "--quiet", "HEAD", "--", ":/", f":(exclude){RESULTS.name}")
+    is_changed = subprocess.run(command, cwd=Path(__file__).parent, capture_output=True, check=False).returncode
+    return find_commit() if is_changed else find_commit().removesuffix("-dirty")
+
+
 def record(name: str, *arguments: str) -> bool:
     """Run a benchmark and store its figures. If it fails, keep the old file and return False."""
     print(f"running bench.{name}", file=sys.stderr, flush=True)
-    commit, started = find_commit(), time.monotonic()
+    commit, started = find_measured_commit(), time.monotonic()
     command = (sys.executable, "-m", f"bench.{name}", *BENCHMARKS.get(name, ()), *arguments, "--json")
     process = subprocess.run(command, stdout=subprocess.PIPE, check=False)
     if process.returncode:
