@@ -28,8 +28,6 @@ _SUFFIXES: Final = {
     "us": " µs",
 }
 """Units that the page does not print as the benchmarks spell them."""
-_OWN_MACHINE: Final = ("scale", "host_policy", "egress", VERSUS)
-"""Benchmarks whose sections name their machine."""
 Results = Mapping[str, Mapping[str, Figure]]
 
 
@@ -73,11 +71,11 @@ def render() -> dict[Path, str]:
     recorded = {name: read_results(name) for name in (*BENCHMARKS, VERSUS)}
     runs = [run for run, _ in recorded.values()]
     results = {name: figures for name, (_, figures) in recorded.items()}
-    if len(machines := {run.machine for name, (run, _) in recorded.items() if name not in _OWN_MACHINE}) > 1:
+    if len(machines := {run.machine for name, (run, _) in recorded.items() if name != VERSUS}) > 1:
         raise ValueError(f"the results come from different machines {sorted(machines)}; record all of them again")
     facts = {
         "machine": runs[0].machine,
-        **{f"{name}_machine": recorded[name][0].machine for name in _OWN_MACHINE},
+        "versus_machine": recorded[VERSUS][0].machine,
         "commits": ", ".join(dict.fromkeys(run.commit for run in runs)),
         "minutes": round(sum(run.seconds for run in runs) / 60),
     }
