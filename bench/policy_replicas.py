@@ -38,7 +38,7 @@ from cilia.errors import Refused
 from cilia.kvstore import Etcd, EtcdConfig, connect_kvstore
 from laboratory.programs.servers import free_port, start_etcd, start_nats
 from laboratory.programs.services import Harness
-from laboratory.requests import register
+from laboratory.requests import allocate, register
 
 CLUSTER: Final = "bench"
 SIZE: Final = 3000
@@ -264,6 +264,7 @@ async def _measure_beside_pods(stage: Harness, change: Callable[[], Awaitable[No
     async with stage.service("ipam", pools=LARGE_POOL), stage.service("identity"):
         process = multiprocessing.get_context("spawn").Process(target=fill_nodes, args=arguments, daemon=True)
         process.start()
+        there.close()  # so that the process's failure ends the benchmark
         await asyncio.to_thread(here.recv)
         times = []
         while not here.poll():
@@ -287,6 +288,7 @@ async def _fill_nodes(url: str, pipe: Connection) -> None:
     async with connect_bus(BusConfig(urls=(url,)), cluster=CLUSTER, name="pods") as bus:
         nodes = [NodeName(f"new{number}") for number in range(10)]
         members = [(node, (await register(bus, node)).incarnation) for node in nodes]
+        await allocate(bus, nodes[0], "app=first")  # waits for the identity component
         pipe.send("begins")
         pipe.send(await create_pods(bus, members, "app=new"))
 
