@@ -327,7 +327,7 @@ static __always_inline int leave_by_uplink(struct __sk_buff *ctx)
 	if (!state)
 		return TC_ACT_SHOT;
 	state->parse_verdict = parse(ctx, &state->packet);
-	if (has_host_firewall && overlay_ifindex) {
+	if ((has_host_firewall || encrypts) && overlay_ifindex) {
 		int verdict = tunnel_from_gateway(ctx, &state->packet);
 
 		if (verdict)

@@ -22,6 +22,7 @@ from cilia.reach.echo import SO_RCVBUFFORCE
 
 MARKER: Final = b"cilia-marked-payload"
 VXLAN_PORT: Final = 8472
+ICMP_ERRORS: Final = (3, 5, 11, 12)
 BUFFER_BYTES: Final = 512 << 20
 FRAME_BYTES: Final = 1 << 17
 ETH_P_ALL, ETH_P_IP, ETH_P_IPV6 = 0x0003, 0x0800, 0x86DD
@@ -37,10 +38,12 @@ class Header(NamedTuple):
     is_fragment: bool
     udp_port: int
     """Destination port; 0 if the packet has no UDP header."""
+    error: str = ""
+    """An ICMP error's type and code, and the headers that it quotes."""
 
     def __repr__(self) -> str:
-        kind = f"UDP {self.udp_port}" if self.udp_port else f"protocol {self.protocol}"
-        return f"{self.source} > {self.destination} {kind}"
+        kind = f"UDP {self.udp_port}" if self.udp_port else self.error or f"protocol {self.protocol}"
+        return f"{self.source} > {self.destination} {kind}{', a fragment' * self.is_fragment}"
 
 
 @dataclass(slots=True)
@@ -146,4 +149,8 @@ def _parse(packet: bytes) -> Header:
     protocol, start, fragment = packet[9], (packet[0] & 0xF) * 4, int.from_bytes(packet[6:8])
     has_udp = protocol == socket.IPPROTO_UDP and not fragment & 0x1FFF
     port = int.from_bytes(packet[start + 2 : start + 4]) if has_udp else 0
-    return Header(IPv4Address(packet[12:16]), IPv4Address(packet[16:20]), protocol, bool(fragment & 0x3FFF), port)
+    is_error = protocol == socket.IPPROTO_ICMP and not fragment & 0x1FFF and packet[start] in ICMP_ERRORS
+    error = f"ICMP {packet[start]}/{packet[start + 1]} about ({_parse(packet[start + 8 :])})" if is_error else ""
+    return Header(
+        IPv4Address(packet[12:16]), IPv4Address(packet[16:20]), protocol, bool(fragment & 0x3FFF), port, error
+    )

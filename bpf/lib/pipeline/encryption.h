@@ -54,14 +54,11 @@ static __always_inline bool is_left_to_tunnel(struct __sk_buff *ctx, __u32 link_
 }
 
 /* Return true if node-to-node encryption covers a packet's protocol and ports. This must agree with
- * the routing rules of services/agent/security/encryption/routing.py. Routers send ICMP errors in
- * clear. */
+ * the routing rules of services/agent/security/encryption/routing.py. */
 static __always_inline bool is_covered_between_nodes(const struct packet *packet)
 {
 	__be16 source = packet->source_port, destination = packet->destination_port;
 
-	if (packet->is_error)
-		return false;
 	if (packet->protocol == IPPROTO_TCP)
 		return !is_exempt_port(source) && !is_exempt_port(destination);
 	if (packet->protocol == IPPROTO_UDP)
@@ -70,7 +67,8 @@ static __always_inline bool is_covered_between_nodes(const struct packet *packet
 }
 
 /* Return true if a packet that arrived at an uplink should have been encrypted. A later fragment
- * between nodes passes, because it is useless without the first. */
+ * between nodes passes, because it is useless without the first. Routers send ICMP errors in
+ * clear. */
 __noinline bool arrived_in_clear(struct __sk_buff *ctx, const struct pipeline *state)
 {
 	const struct packet *packet;
@@ -85,12 +83,20 @@ __noinline bool arrived_in_clear(struct __sk_buff *ctx, const struct pipeline *s
 	    (is_to_tunnel(packet) && is_own_address(&packet->destination)))
 		return true;
 	if (is_node_address(&packet->destination))
-		return kind == ENCRYPTED_NODE && !state->parse_verdict &&
+		return kind == ENCRYPTED_NODE && !state->parse_verdict && !packet->is_error &&
 		       is_covered_between_nodes(packet);
 	if (encrypted_kind_of(&packet->destination) != ENCRYPTED_PODS)
 		return false;
 	lookup_tunnel_node(&packet->source, &sender);
 	return is_remote_node(sender.identity);
+}
+
+/* Return true if a packet is an ICMP error about a VXLAN packet, for example because a firewall
+ * rejected it or one of its fragments was lost. The error quotes the decrypted payload. */
+static __always_inline bool quotes_tunnel(const struct packet *packet)
+{
+	return packet->is_error && packet->protocol == IPPROTO_UDP &&
+	       packet->source_port == bpf_htons(tunnel_port);
 }
 
 /* Return true if a packet that is about to leave through an uplink should have been encrypted. */
@@ -103,7 +109,8 @@ __noinline bool leaves_in_clear(struct __sk_buff *ctx, const struct pipeline *st
 		return false;
 	packet = &state->packet;
 	kind = encrypted_kind_of(&packet->destination);
-	if (kind == ENCRYPTED_PODS || (is_to_tunnel(packet) && is_own_address(&packet->source)))
+	if (kind == ENCRYPTED_PODS ||
+	    ((is_to_tunnel(packet) || quotes_tunnel(packet)) && is_own_address(&packet->source)))
 		return true;
 	return kind == ENCRYPTED_NODE && (!state->parse_verdict || packet->fragment) &&
 	       is_covered_between_nodes(packet) &&

@@ -5,7 +5,7 @@ import pytest
 from cilia.abi import maps
 from cilia.abi.enums import DropReason, EncryptedKind
 from cilia.contracts.encryption import DEFAULT_PORT
-from laboratory.datapath.packets import tcp, udp
+from laboratory.datapath.packets import error, tcp, udp
 from laboratory.datapath.rig import (
     A6,
     HOST,
@@ -69,5 +69,24 @@ def test_strict_mode_drops_only_cleartext_that_must_be_encrypted(strict, program
     build, local, remote, port, is_dropped = CASES[case]
     ends = (local, remote) if program == "to_uplink" else (remote, local)
     action = strict.run(program, build(*ends, sport=port, dport=port), "uplink").retval
+    reasons = [event.reason for event in strict.events()]
+    assert (action == TC_ACT_SHOT and reasons == [DropReason.UNENCRYPTED]) == is_dropped
+
+
+@pytest.mark.parametrize(
+    ("build", "remote", "port", "is_dropped"),
+    [
+        (udp, THERE, 8472, True),
+        (udp, COVERED_NODE, 53, True),
+        (udp, THERE, 53, False),
+        (udp, COVERED_NODE, DEFAULT_PORT, False),
+        (tcp, THERE, 8472, False),
+    ],
+)
+def test_icmp_error_leaves_in_clear_only_if_the_packet_that_it_quotes_arrived_so(
+    strict, build, remote, port, is_dropped
+):
+    about = build(remote, HERE, sport=port if port == DEFAULT_PORT else 40000, dport=port)
+    action = strict.run("to_uplink", error(HERE, remote, about), "uplink").retval
     reasons = [event.reason for event in strict.events()]
     assert (action == TC_ACT_SHOT and reasons == [DropReason.UNENCRYPTED]) == is_dropped

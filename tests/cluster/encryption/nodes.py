@@ -146,3 +146,14 @@ def print_logs(*clusters):
     for cluster in clusters:
         for name in ("service/ipam-1", *(f"agent/{node.name}" for node in cluster.state.nodes)):
             print(f"{cluster.layout.name} {name}:", *cluster.layout.log(name).read_text().splitlines()[-8:], sep="\n")
+
+
+def set_underlay_mtu(cluster, mtu):
+    for node in NODES:
+        ip(f"-n {cluster.layout.hub}", [f"link set to-{node} mtu {mtu}"])
+        ip(f"-n {cluster.layout.namespace(node)}", [f"link set eth0 mtu {mtu}"])
+
+
+def wait_for_devices(cluster, pod_mtu):
+    devices = [(cluster.host(node), name) for node in NODES for name in devices_of(cluster, node)]
+    block_until(lambda: all(show(host, "link", "show", name)[0]["mtu"] == pod_mtu + 50 for host, name in devices))

@@ -4,12 +4,11 @@ import socket
 
 import pytest
 
-from cilia.localcluster.namespaces import ip
 from laboratory.pool import in_both_modes
 from laboratory.traffic.capture import MARKER
-from laboratory.wait import PATIENCE_SECONDS, block_until
+from laboratory.wait import PATIENCE_SECONDS
 from tests.cluster.encryption import CLUSTER_CONFIG
-from tests.cluster.encryption.nodes import NODES, devices_of, mtu_of, show
+from tests.cluster.encryption.nodes import mtu_of, set_underlay_mtu, wait_for_devices
 from tests.cluster.encryption.traffic import PORT, lossless_traffic, no_clear_text, pods_on
 from tests.cluster.routing.peers import unfragmented
 
@@ -17,17 +16,6 @@ pytestmark = [pytest.mark.cluster, pytest.mark.timeout(600)]
 CLUSTER_CONFIGS = in_both_modes(CLUSTER_CONFIG)
 
 IP_MTU, IPV6_MTU = 14, 24
-
-
-def set_underlay_mtu(cluster, mtu):
-    for node in NODES:
-        ip(f"-n {cluster.layout.hub}", [f"link set to-{node} mtu {mtu}"])
-        ip(f"-n {cluster.layout.namespace(node)}", [f"link set eth0 mtu {mtu}"])
-
-
-def wait_for_devices(cluster, pod_mtu):
-    devices = [(cluster.host(node), name) for node in NODES for name in devices_of(cluster, node)]
-    block_until(lambda: all(show(host, "link", "show", name)[0]["mtu"] == pod_mtu + 50 for host, name in devices))
 
 
 @pytest.fixture
