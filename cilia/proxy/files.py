@@ -19,6 +19,8 @@ CONTROL_SOCKET: Final = "control.sock"
 ACCESS_LOG: Final = "access.fifo"
 """A named pipe from Envoy to the agent."""
 SYNC_SECONDS: Final = 2.0
+GRACE_SECONDS: Final = 2.0
+"""Time after a change of listeners in which the requests that began before it can still finish."""
 PROXY_DEVICE: Final = "lxc000"
 """Host end of Envoy's link. No pod has this name, but host firewalls, network managers and the
 agents of all releases treat it as a pod's link.

@@ -10,7 +10,7 @@ import socket
 import struct
 import termios
 import time
-from collections.abc import Callable, Collection, Iterator, Mapping
+from collections.abc import Callable, Collection, Iterator, Mapping, Set
 from functools import cache
 from typing import Final
 
@@ -18,6 +18,7 @@ from cilia.abi.enums import MoveState
 from cilia.abi.structs import MoveKey
 from cilia.datapath.errors import DatapathError
 from cilia.datapath.system_calls import reset_connection
+from cilia.proxy.files import GRACE_SECONDS
 from services.proxy.configuration import Configuration
 from services.proxy.fleet import EnvoyFleet
 from services.proxy.instance import REVOCATION_SECONDS
@@ -34,6 +35,7 @@ HANDSHAKE_NS: Final = 180 * 10**9
 _UNKNOWN: Final = frozenset({"unknown"})
 """A grant that no listener has. It stands for those that a previous supervisor gave."""
 _BYTES_RECEIVED: Final = struct.Struct("=128xQ")  # in struct tcp_info
+_LAST_DATA_RECEIVED: Final = struct.Struct("=52xI")
 
 
 class ConnectionMoves:
@@ -128,8 +130,23 @@ class ConnectionMoves:
                 forbidden.add(key)
             elif stream.protocol != "HTTP/2":
                 doubtful.discard(key)
-        empty = {key for key, _, opened in self._sockets(doubtful) if not _queued_bytes(opened, termios.TIOCOUTQ)}
-        return forbidden | (doubtful - empty)  # a socket that Envoy has closed may have data too
+        return forbidden | self._find_late_data(doubtful)
+
+    def _find_late_data(self, keys: Set[MoveKey]) -> set[MoveKey]:
+        """Return the connections with undelivered data that may be newer than the grace period.
+
+        The client's last data arrived before the change, because its packets have waited since.
+        """
+        late, unseen = set(), set(keys)
+        for key, _, opened in self._sockets(keys):
+            unseen.discard(key)
+            if _queued_bytes(opened, termios.TIOCOUTQ) and _seconds_since_receiving(opened) >= GRACE_SECONDS:
+                late.add(key)
+        # Envoy has not accepted the others yet, or has closed them with data in the kernel.
+        for instance in self._fleet.active[:1] if unseen else ():
+            sending = {move_key(0, *ends)[:4] for ends in instance.process.connections_with_unsent_data()}
+            late.update(key for key in unseen if key[:4] in sending)
+        return late
 
     def _is_waiting(self, key: MoveKey) -> bool:
         return key in self.table.entries and self.table.entries[key].state == MoveState.PENDING
@@ -167,7 +184,15 @@ def _queued_bytes(opened: socket.socket, request: int) -> int:
     return int(struct.unpack("i", fcntl.ioctl(opened, request, bytes(4)))[0])
 
 
+def _read_tcp_info(opened: socket.socket, field: struct.Struct) -> int:
+    return int(field.unpack(opened.getsockopt(socket.IPPROTO_TCP, socket.TCP_INFO, field.size))[0])
+
+
+def _seconds_since_receiving(opened: socket.socket) -> float:
+    return _read_tcp_info(opened, _LAST_DATA_RECEIVED) / 1000
+
+
 def _has_been_read(opened: socket.socket) -> bool:
     """Return True if Envoy has chosen a filter chain. Until then it only peeks."""
-    (received,) = _BYTES_RECEIVED.unpack(opened.getsockopt(socket.IPPROTO_TCP, socket.TCP_INFO, _BYTES_RECEIVED.size))
-    return bool(received > _queued_bytes(opened, termios.FIONREAD) + 1)  # a FIN counts as a byte
+    received = _read_tcp_info(opened, _BYTES_RECEIVED)
+    return received > _queued_bytes(opened, termios.FIONREAD) + 1  # a FIN counts as a byte

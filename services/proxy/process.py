@@ -9,6 +9,7 @@ import subprocess
 import sys
 from collections.abc import Iterator, Sequence
 from contextlib import suppress
+from ipaddress import ip_address
 from pathlib import Path
 from typing import Final, Self
 
@@ -21,10 +22,12 @@ from cilia.proxy.processes import EnvoyRecord, read_birth, read_record, record_p
 from services.proxy import launcher
 from services.proxy.access_pipe import ENVOY_DIRECTORY
 from services.proxy.library import open_library
-from services.proxy.resources.stream_reports import pipe_name
+from services.proxy.resources.stream_reports import AddressPort, pipe_name
 
 _INHERITED: Final = ("PATH", "LOCAL_CLUSTER_OF_CILIA")
 """Other variables may hold credentials. A local cluster finds its processes by the second."""
+_FIN_IS_QUEUED: Final = ("04", "09", "0B")
+"""FIN_WAIT1, LAST_ACK and CLOSING. A FIN counts as a byte."""
 
 
 class EnvoyProcess:
@@ -128,6 +131,21 @@ class EnvoyProcess:
             with opened:
                 if opened.proto == socket.IPPROTO_TCP:
                     yield opened
+
+    def connections_with_unsent_data(self) -> Iterator[tuple[AddressPort, AddressPort]]:
+        """Yield their local and remote ends, even if Envoy has closed them. Raises OSError."""
+        for table in Path(f"/proc/{self.record.pid}/net").glob("tcp*"):
+            for line in table.read_text().splitlines()[1:]:
+                _, local, remote, state, queues, *_ = line.split()
+                if int(queues.partition(":")[0], 16) > (state in _FIN_IS_QUEUED):
+                    yield _parse_end(local), _parse_end(remote)
+
+
+def _parse_end(text: str) -> AddressPort:
+    """Parse an end in /proc/net/tcp, which prints each 32 bits of an address as a number."""
+    address, _, port = text.partition(":")
+    words = (int(address[at : at + 8], 16).to_bytes(4, sys.byteorder) for at in range(0, len(address), 8))
+    return ip_address(b"".join(words)), int(port, 16)
 
 
 def _make_stream_pipe(directory: Path, slot: int) -> Path:

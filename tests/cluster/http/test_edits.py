@@ -1,6 +1,7 @@
 """Edits that only allow more keep every connection, which then has exactly the new rules."""
 
 import ssl
+from contextlib import ExitStack
 
 import pytest
 
@@ -49,6 +50,16 @@ def test_no_http_request_fails_when_pods_gain_labels_that_no_policy_uses(policie
                 run = policies.cilia("endpoint", "label", pod, label)
                 assert run.returncode == 0, run.stderr
         policies.apply("".join(policy(each, PUBLIC, peers=more_peers(each)) for each in ("ingress", "egress")))
+
+
+@both_directions
+def test_no_allowed_http_request_fails_when_another_policys_rule_is_removed(policies, client, server, seen, direction):
+    policies.apply(policy(direction, PUBLIC))
+    with ExitStack() as stack:
+        for _ in range(4):
+            stack.enter_context(no_failed_request(client, server))
+        for port in (PORT, 1) * 3:
+            policies.apply(policy(direction, {"path": "/b"}, peers=more_peers(direction), name="second", port=port))
 
 
 def test_http_rule_for_one_peer_applies_to_its_open_connection_only(cluster, policies, client, server, seen):

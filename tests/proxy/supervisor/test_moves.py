@@ -1,8 +1,11 @@
 """An open connection gets exactly the rules of the listener that the data plane asks for."""
 
+import os
 import signal
+import socket
 import time
 from ipaddress import ip_address
+from unittest.mock import Mock
 
 import pytest
 
@@ -13,6 +16,7 @@ from cilia.contracts.layer7 import Layer7Rule
 from cilia.datapath.maps import Map
 from laboratory.wait import block_until
 from services.proxy.move_table import describe_ends, move_key
+from services.proxy.process import EnvoyProcess
 from tests.proxy.resources.certificates import CA, context, handshake
 from tests.proxy.resources.peers import ask
 from tests.proxy.resources.rig import allow
@@ -93,3 +97,22 @@ def test_terminated_tls_connection_changes_envoy_listener_unless_mtls_is_require
     with handshake(node.connect().sock, "a.test", None) as client:
         assert (ask(client), move(node, OTHER, client), ask(client)) == (200, [True], 200)
         assert move(node, verifying.id, client) == [False]
+
+
+@pytest.mark.parametrize("address", ["127.0.0.1", "::1"])
+def test_unsent_data_is_found_even_after_its_socket_was_closed(address):
+    process = Mock(record=Mock(pid=os.getpid()))
+    with (
+        socket.create_server((address, 0), family=socket.AF_INET6 if ":" in address else socket.AF_INET) as listening,
+        socket.create_connection((address, listening.getsockname()[1])) as client,
+    ):
+        ends = [move_key(0, *((ip_address(each[0]), each[1]) for each in (client.getpeername(), client.getsockname())))]
+
+        def found():
+            keys = (move_key(0, *each) for each in EnvoyProcess.connections_with_unsent_data(process))
+            return [key for key in keys if key in ends]
+
+        with listening.accept()[0] as server:
+            assert found() == []
+            server.send(bytes(1 << 26), socket.MSG_DONTWAIT)
+        assert found() == ends

@@ -9,9 +9,12 @@ A listener can have an open twin (:mod:`.overlaps`), whose ID differs in one bit
 would move from one twin to the other, the twins swap their IDs, so that no connection has to move.
 
 In all other cases, ``cilia-proxy`` gives an open connection the rules of its new listener
-(bpf/maps/proxy_moves.h). The listener that accepted the connection stays until it is idle.
+(bpf/maps/proxy_moves.h). The listener that accepted the connection stays until it is idle. If the
+new rules may be narrower, the policy counts as enforced only after a *grace period*, in which
+``cilia-proxy`` delivers responses without checking their requests again.
 """
 
+import math
 from collections.abc import Container, Iterable, Mapping
 from typing import Final
 
@@ -21,7 +24,7 @@ from cilia.abi.enums import ProxyRule
 from cilia.contracts.ids import Identity
 from cilia.contracts.layer7 import Layer7, SecretRef, Unmatched
 from cilia.contracts.tables import PolicyEntry, PolicyKey
-from cilia.proxy.files import Listener
+from cilia.proxy.files import GRACE_SECONDS, Listener
 from services.agent.security.policy.automaton_maps import entry_for, pack_results
 from services.agent.security.policy.proxied import Redirects
 from services.agent.security.proxy.listener_ids import (
@@ -46,6 +49,13 @@ def secrets_of(policies: Iterable[Layer7]) -> set[SecretRef]:
     return {secret for policy in set(policies) for rule in policy.rules for secret in rule.secrets}
 
 
+def _allows_all_of(new: Layer7, old: Layer7) -> bool:
+    if new.unmatched is not Unmatched.DENY:
+        return True
+    kept, before = ({replace(rule, cookie=0, peers=0) for rule in each.rules} for each in (new, old))
+    return old.unmatched is Unmatched.DENY and before <= kept
+
+
 class ListenerTable:
     """The listeners of a node, starting with those of the previous agent."""
 
@@ -57,6 +67,8 @@ class ListenerTable:
         self._wanted: dict[int, set[str]] = {each.subject: set() for each in self._listeners.values()}
         """The listeners of each subject's newest policy."""
         self._unused_since: dict[str, float] = {}
+        self._grace_ends: dict[int, float] = {}
+        """By subject. The time is infinite until the kernel has the policy."""
 
     def subjects(self) -> set[Identity]:
         """Return the subjects whose listeners may be in use."""
@@ -82,8 +94,13 @@ class ListenerTable:
         return {self._listeners[name].id for name in self._wanted.get(subject, ())}
 
     def is_up_to_date(self, subject: Identity) -> bool:
-        """Return False while a superseded version must keep older rules until ``settle``."""
-        return not self._outdated_versions(subject)
+        """Return False while a superseded version has older rules, or a grace period lasts."""
+        return subject not in self._grace_ends and not self._outdated_versions(subject)
+
+    def end_grace_periods(self, now: float) -> float:
+        """Forget the grace periods that are over. Return the seconds until the next one ends."""
+        self._grace_ends = {subject: end for subject, end in self._grace_ends.items() if end > now}
+        return min(self._grace_ends.values(), default=math.inf) - now
 
     def confirm(self, loaded: Iterable[Listener]) -> None:
         """Note the listeners that Envoy enforces."""
@@ -109,6 +126,8 @@ class ListenerTable:
         for each in self._outdated_versions(subject):
             if without_version(each.id) not in held:
                 self._store(each)
+        if self._may_narrow(subject):
+            self._grace_ends[subject] = math.inf
         redirects = Redirects()
         for key, entry in entries.items():
             if not entry.layer7:
@@ -127,9 +146,11 @@ class ListenerTable:
         return redirects
 
     def mark_enforced(self, subject: Identity, now: float) -> bool:
-        """Note that the kernel has a subject's newest policy. Return True if listeners changed."""
+        """Note that the kernel has a subject's newest policy. Return True if that causes work."""
         if (wanted := self._wanted.get(subject)) is None:
             return False
+        if begins_grace := self._grace_ends.get(subject) == math.inf:
+            self._grace_ends[subject] = now + GRACE_SECONDS
         for name, listener in self._listeners.items():
             if listener.subject == subject and name not in wanted:
                 self._unused_since.setdefault(name, now)
@@ -137,7 +158,7 @@ class ListenerTable:
             self._store(each)
         if not wanted:
             del self._wanted[subject]
-        return bool(updates)
+        return begins_grace or bool(updates)
 
     def retiring(self, now: float) -> tuple[int, ...]:
         """Return the IDs of the listeners that stay only for their open connections."""
@@ -157,6 +178,18 @@ class ListenerTable:
         """Return the IDs, without versions, of the listeners that the kernel may select."""
         theirs = (each for each in self._listeners.values() if each.subject in subjects)
         return {without_version(each.id) for each in theirs if each.name not in self._unused_since}
+
+    def _may_narrow(self, subject: Identity) -> bool:
+        """Return True if an abandoned listener's connections may move to narrower rules."""
+        wanted = [self._listeners[name] for name in self._wanted[subject]]
+        abandoned = self._ids_in_use({subject}) - {without_version(each.id) for each in wanted}
+        return not all(
+            _allows_all_of(new.policy, old.policy)
+            for old in (self._listeners.values() if abandoned else ())
+            if without_version(old.id) in abandoned
+            for new in wanted
+            if new.egress == old.egress
+        )
 
     def _outdated_versions(self, subject: Identity) -> list[Listener]:
         """Return a subject's outdated versions, each with the rules of its newest version."""

@@ -7,6 +7,7 @@ enforced.
 """
 
 import asyncio
+import math
 import os
 import time
 from collections.abc import Iterable, Mapping, Set
@@ -89,6 +90,7 @@ class ProxySubsystem(Subsystem):
         """The steering of each subject's policy in the kernel. It is unknown after a restart."""
         self._failing_since: float | None = None
         self._is_overdue = False
+        self._grace_seconds = math.inf
         self._enforced_secrets: Secrets | None = None
         for subject in self._table.subjects().difference(policy.slot_identities().values()):  # gone from the kernel
             self.mark_enforced(subject)
@@ -232,8 +234,10 @@ class ProxySubsystem(Subsystem):
             await self.reconcile()
             if self._failing_since is not None:
                 await self._wakeup.wait(CHECK_SECONDS if self._is_overdue else STARTING_SECONDS)
+            elif self._process.written or self._process.has_child:
+                await self._wakeup.wait(min(CHECK_SECONDS, self._grace_seconds))
             else:
-                await self._wakeup.wait(CHECK_SECONDS if self._process.written or self._process.has_child else None)
+                await self._wakeup.wait(None)
 
     async def reconcile(self) -> None:
         """Bring Envoy up to date once."""
@@ -249,6 +253,7 @@ class ProxySubsystem(Subsystem):
             self._update_wanted_secrets()
         if fresh and self._is_overdue:
             self._changed()  # the kernel need not wait for another attempt
+        self._grace_seconds = self._table.end_grace_periods(time.monotonic())
         state, up_to_date = self._desired_state(), set(filter(self._table.is_up_to_date, waiting))
         is_enforced = await self._process.sync(state)
         self._enforced_secrets = state.secrets if is_enforced else None

@@ -46,10 +46,11 @@ class Node:
     closed = idle = frozenset()
     problem = ""
 
-    def __init__(self, monkeypatch):
+    def __init__(self, monkeypatch, grace_seconds=0):
         self.written, self.is_frozen, self.envoy, self.kernel = None, False, {}, {}
         monkeypatch.setattr(subsystem, "ProxyProcess", lambda _: self)
         monkeypatch.setattr(subsystem, "MAX_WAIT_SECONDS", 0)
+        monkeypatch.setattr("services.agent.security.proxy.listeners.GRACE_SECONDS", grace_seconds)
         self.restart()
 
     def restart(self):
@@ -129,6 +130,24 @@ async def test_newly_allowed_peer_cannot_access_removed_http_path_while_proxy_is
         await node.apply(http("a") | denial)
     assert not any((300, "b") in allowed or is_confirmed for allowed, is_confirmed in await node.apply(http("a")))
     assert "keep their previous rules" in "".join(node.proxy.warnings())
+
+
+@pytest.mark.parametrize(
+    ("old", "new", "has_grace"),
+    [
+        (http("a") | http("ab", 300), http("a"), True),
+        (http("ab", 300), http("a"), True),
+        (http("a", 300), http("a"), False),
+        (http("a"), http("a") | http("ab", 300), False),
+        (http("ab"), http("a"), False),
+    ],
+)
+async def test_policy_waits_for_a_grace_period_only_if_connections_move_to_narrower_rules(
+    monkeypatch, old, new, has_grace
+):
+    await (node := Node(monkeypatch, grace_seconds=3600)).apply(old)
+    _, is_confirmed = (await node.apply(new))[-1]
+    assert is_confirmed != has_grace
 
 
 async def test_changing_only_http_rules_or_only_peers_adds_no_envoy_listener(monkeypatch):
