@@ -9,7 +9,6 @@
 #include <bpf/bpf_helpers.h>
 
 #include "maps/address.h"
-#include "maps/event.h"
 
 enum entry_node_limit {
 	MAX_ERROR_COPIES = 64, /* nodes that get a copy of one error */
@@ -31,11 +30,3 @@ struct {
 	__type(key, __u32);
 	__type(value, struct entry_node);
 } cilia_entry_nodes SEC(".maps");
-
-/* Token bucket for the copies of ICMP errors. Only from_uplink uses it. */
-struct {
-	__uint(type, BPF_MAP_TYPE_ARRAY);
-	__uint(max_entries, 1);
-	__type(key, __u32);
-	__type(value, struct event_budget);
-} cilia_error_budget SEC(".maps");

@@ -79,8 +79,13 @@ struct {
 } cilia_events SEC(".maps");
 
 /* Number of devices with separate event budgets. A device uses its ifindex modulo this number. */
-#define EVENT_LINKS            4096
-#define EVENT_BUDGETS_OF_LINKS (EVENT_LINKS * HOOKS)
+#define EVENT_LINKS 4095
+
+/* The budgets that follow those of the devices. */
+enum shared_budget {
+	SHARED_BUDGET_ERROR_COPIES = EVENT_LINKS * HOOKS, /* see lib/pipeline/error_copy.h */
+	SHARED_BUDGET_NODE = (EVENT_LINKS + 1) * HOOKS,
+};
 
 /* Token bucket that limits the rate of events; see lib/trace/budget.h. */
 struct event_budget {
@@ -88,13 +93,12 @@ struct event_budget {
 	__u32 credit;   /* each event costs `ticks_per_second` */
 };
 
-/* Event budgets. The index is ifindex % EVENT_LINKS * HOOKS + hook. The last element is the node's
- * budget.
+/* Event budgets. The index is ifindex % EVENT_LINKS * HOOKS + hook, or an enum shared_budget.
  *
  * Writers: the programs. Lifetime: pinned, but losing the contents is harmless. */
 struct {
 	__uint(type, BPF_MAP_TYPE_ARRAY);
-	__uint(max_entries, EVENT_BUDGETS_OF_LINKS + 1);
+	__uint(max_entries, SHARED_BUDGET_NODE + 1);
 	__type(key, __u32);
 	__type(value, struct event_budget);
 } cilia_event_budgets SEC(".maps");

@@ -563,6 +563,13 @@ class ProxyRule(IntEnum):
     CLOSING = 2147483651
 
 
+class SharedBudget(IntEnum):
+    """``enum shared_budget``."""
+
+    ERROR_COPIES = 32760
+    NODE = 32768
+
+
 class SocketConstant(IntEnum):
     """``enum socket_constant``."""
 

@@ -665,6 +665,13 @@ class NatUsageOffset(IntEnum):
     TAIL = 4
 
 
+class NewOwnerOffset(IntEnum):
+    """Members of ``struct new_owner``."""
+
+    OWNER = 0
+    SINCE = 4
+
+
 class NextHopOffset(IntEnum):
     """Members of ``struct next_hop``."""
 

@@ -3198,6 +3198,35 @@ class NatUsage(NamedTuple):
 NAT_USAGE: Final = Codec("struct nat_usage", 8, NatUsage.pack, NatUsage.unpack)
 
 
+NEW_OWNER_FORMAT = Struct("=II")
+
+
+class NewOwner(NamedTuple):
+    """``struct new_owner``, 8 bytes."""
+
+    owner: int  # __u32
+    since: int  # __u32
+
+    def pack(self) -> bytes:
+        return NEW_OWNER_FORMAT.pack(self.owner, self.since)
+
+    @classmethod
+    def of(cls, v: tuple[Any, ...]) -> Self:
+        """Build from the values of the flat format."""
+        return tuple.__new__(cls, [v[0], v[1]])
+
+    @classmethod
+    def unpack(cls, data: Buffer) -> Self:
+        return cls.of(NEW_OWNER_FORMAT.unpack(data))
+
+    @classmethod
+    def unpack_each(cls, data: Buffer) -> Iterator[Self]:
+        return map(cls.of, NEW_OWNER_FORMAT.iter_unpack(data))
+
+
+NEW_OWNER: Final = Codec("struct new_owner", 8, NewOwner.pack, NewOwner.unpack)
+
+
 NEXT_HOP_FORMAT = Struct("=II6sBB")
 
 

@@ -174,6 +174,8 @@ class OwnersChanged(Message, frozen=True):
     """
 
     owners: tuple[tuple[str, int], ...]
+    ages: dict[str, float] = {}
+    """Address -> seconds since its pod got it, if known and the caller knew another owner."""
 
 
 class WithdrawEndpoint(NodeMessage, frozen=True):

@@ -191,7 +191,9 @@ class Requests:
         """
         if self.sequence() < request.at_least:
             raise Unavailable("identity", f"this replica has not reached etcd revision {request.at_least} yet")
-        return OwnersChanged(tuple(self.cache.endpoints.changed_owners(request.owners)))
+        changed, believed = tuple(self.cache.endpoints.changed_owners(request.owners)), dict(request.owners)
+        ages = ((address, self.cache.history.age(address)) for address, _ in changed if believed[address])
+        return OwnersChanged(changed, {address: round(age, 4) for address, age in ages if age is not None})
 
     async def prefixes(self, request: AllocatePrefixes) -> Revised:
         """Allocate identities for the prefixes and nodes of a policy that is about to be stored."""

@@ -40,6 +40,7 @@
 #include "lib/pipeline/stage.h"
 #include "lib/trace/budget.h"
 #include "maps/entry_node.h"
+#include "maps/event.h"
 #include "maps/external.h"
 
 #define MAX_ERROR_BYTES 1280 /* RFC 4443, 2.4; IPv4 errors are shorter */
@@ -70,8 +71,8 @@ static __always_inline bool is_mtu_error(struct __sk_buff *ctx, const struct pac
  * same credit. */
 __noinline bool spend_copies(struct __sk_buff *ctx, const struct packet *packet, __u32 copies)
 {
-	__u32 zero = 0, cost = copies * ticks_per_second, credit, reserve;
-	struct event_budget *budget = bpf_map_lookup_elem(&cilia_error_budget, &zero);
+	__u32 index = SHARED_BUDGET_ERROR_COPIES, cost = copies * ticks_per_second, credit, reserve;
+	struct event_budget *budget = bpf_map_lookup_elem(&cilia_event_budgets, &index);
 
 	if (!budget || !packet)
 		return false;

@@ -94,7 +94,7 @@ static __always_inline bool collides_with_service(const struct packet *packet,
 static __always_inline bool continues_flow(const struct pipeline *state, struct ct_entry *known)
 {
 	return !is_host_nat_entry(known) && !is_reopening(known, &state->packet, state->ct.from) &&
-	       !has_new_owner(known, state->ct.from, &state->decision) &&
+	       !has_new_owner(&state->packet, known, state->ct.from, &state->decision) &&
 	       !has_left_router(&state->decision.source, known, state->ct.from);
 }
 

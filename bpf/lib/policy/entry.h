@@ -23,6 +23,7 @@
 #include "maps/address.h"
 #include "maps/conntrack.h"
 #include "maps/endpoint.h"
+#include "maps/new_owner.h"
 #include "maps/next_hop.h"
 
 /* Return the next hop towards a located address. `routed_hop` is that of struct decision. */
@@ -101,18 +102,34 @@ static __always_inline void fill_entry(struct ct_entry *entry, const struct pack
 		fill_ends(entry, &decision->source, &decision->destination, decision->routed_hop);
 }
 
-/* Return true if an address of a flow now belongs to another pod than when the entry was written.
- * An end whose pod the ipcache does not know is taken to be unchanged. */
-static __always_inline bool has_new_owner(const struct ct_entry *entry, __u32 from,
-					  const struct decision *decision)
+/* Return true if the pod of generation `owner` already had its address when a flow began. */
+__noinline bool had_address_at(const struct address *address, __u32 owner, __u32 started)
+{
+	const struct new_owner *found;
+	struct endpoint_key key;
+
+	if (!address || !started)
+		return false;
+	key.address = *address;
+	found = bpf_map_lookup_elem(&cilia_new_owners, &key);
+	return found && found->owner == owner &&
+	       started - found->since <= coarse_now() - found->since;
+}
+
+/* Return true if an address of a flow now belongs to another pod than when the flow began. An end
+ * whose pod the ipcache does not know is taken to be unchanged. */
+static __always_inline bool has_new_owner(const struct packet *packet, const struct ct_entry *entry,
+					  __u32 from, const struct decision *decision)
 {
 	__u16 source = from ? entry->owner[1] : entry->owner[0];
 	__u16 destination = from ? entry->owner[0] : entry->owner[1];
 
-	if (source && decision->source.owner && source != decision->source.owner)
+	if (source && decision->source.owner && source != decision->source.owner &&
+	    !had_address_at(&packet->source, decision->source.owner, entry->started))
 		return true;
 	return destination && decision->destination.owner &&
-	       destination != decision->destination.owner;
+	       destination != decision->destination.owner &&
+	       !had_address_at(&packet->destination, decision->destination.owner, entry->started);
 }
 
 /* Complete the location of a remote destination from the flow's previous entry, if the flow came

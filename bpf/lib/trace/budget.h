@@ -45,7 +45,7 @@ static __always_inline struct event_budget *budget_of(__u32 ifindex, __u32 hook)
 /* Spend the credit for one event of a device; returns false if the event is over budget. */
 static __always_inline bool spend_budget(__u32 ifindex, __u32 hook)
 {
-	__u32 index = EVENT_BUDGETS_OF_LINKS, now = coarse_now();
+	__u32 index = SHARED_BUDGET_NODE, now = coarse_now();
 	struct event_budget *node = bpf_map_lookup_elem(&cilia_event_budgets, &index);
 	struct event_budget *own = budget_of(ifindex, hook);
 

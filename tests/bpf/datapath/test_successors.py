@@ -1,10 +1,13 @@
 """Tests that a pod that reuses an IP address inherits no flow of the previous pod, on any node."""
 
+import time
 from collections.abc import Iterator
+from contextlib import closing
 
 import pytest
 
 from cilia.abi.enums import DropReason
+from cilia.datapath.clock import TICKS_PER_SECOND
 from laboratory.datapath.packets import tcp, udp
 from laboratory.datapath.rig import (
     A6,
@@ -21,6 +24,8 @@ from laboratory.datapath.rig import (
     node,
     populate,
 )
+from services.agent.base.address import ip_to_int
+from services.agent.network.ipcache.new_owners import NewOwners, Takeover
 
 FAMILIES = ["IPv4", "IPv6"]
 ENDS = {"IPv4": (A, B, R), "IPv6": (A6, B6, R6)}
@@ -29,7 +34,9 @@ OTHER = 1099
 
 @pytest.fixture(scope="module")
 def native() -> Iterator[Node]:
-    with node(variables={"is_native": 1}, has_overlay=False, programs=POD_PROGRAMS | {"from_uplink"}) as here:
+    with node(
+        variables={"is_native": 1}, has_overlay=False, programs=POD_PROGRAMS | {"from_uplink", "read_clock"}
+    ) as here:
         yield here
 
 
@@ -75,6 +82,20 @@ def test_remote_pod_reusing_ip_inherits_no_conntrack_entries(routed: Node, famil
     routed.locate(server.address, server.identity, owner=7)
     routed.renew(server.address)
     assert routed.run("from_uplink", answer, "uplink").retval != TC_ACT_SHOT, "nobody else has touched its flow"
+
+
+@pytest.mark.parametrize("family", FAMILIES)
+@pytest.mark.parametrize(("owner", "age_seconds", "continues"), [(8, 20, True), (8, 0, False), (9, 20, False)])
+def test_flow_continues_if_it_began_after_the_new_pod_got_the_ip(routed, family, owner, age_seconds, continues):
+    client, _, server = ENDS[family]
+    routed.locate(server.address, server.identity, owner=7)
+    assert routed.run("from_pod", udp(client, server), "lxc1").retval != TC_ACT_SHOT
+    time.sleep(3 / TICKS_PER_SECOND)
+    with closing(NewOwners(routed.objects)) as owners:
+        owners.record([Takeover(ip_to_int(server.address), owner, age_seconds)])
+    routed.locate(server.address, server.identity, owner=8)
+    routed.renew(server.address)
+    assert (routed.run("from_uplink", udp(server, client, 53, 40000), "uplink").retval != TC_ACT_SHOT) == continues
 
 
 @pytest.mark.parametrize("family", FAMILIES)

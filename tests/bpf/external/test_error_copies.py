@@ -8,7 +8,7 @@ from scapy.layers.inet6 import ICMPv6DestUnreach
 from scapy.packet import Raw
 
 from cilia.abi import maps
-from cilia.abi.enums import DropReason, EntryNodeLimit
+from cilia.abi.enums import DropReason, EntryNodeLimit, SharedBudget
 from cilia.abi.structs import EntryNode, EventBudget
 from cilia.datapath.clock import CoarseClock
 from cilia.net.readiness import readable
@@ -43,8 +43,8 @@ def list_nodes(edge, nodes):
 
 def set_credit(edge, copies):
     now = CoarseClock(edge.here.objects.program("read_clock")).now()
-    with closing(edge.here.objects.map(maps.ERROR_BUDGET)) as budget:
-        budget.update(0, EventBudget(now, copies * TICKS))
+    with closing(edge.here.objects.map(maps.EVENT_BUDGETS)) as budget:
+        budget.update(SharedBudget.ERROR_COPIES, EventBudget(now, copies * TICKS))
 
 
 def too_big(talk, source=None, to=None, *, about=None, hops=64):

@@ -82,6 +82,15 @@ async def test_agents_learn_which_remote_cluster_pod_owns_an_ip() -> None:
     assert changed.owners == ((REMOTE.ipv4, owner_number(REMOTE.node, ONE)),)
 
 
+@in_fake_time
+async def test_agent_learns_a_pods_age_only_if_it_knew_another_owner_of_the_ip() -> None:
+    requests, *_ = await service()
+    requests.cache.history.take()
+    with_remote(requests.cache)
+    changed = await requests.check_owners(CheckOwners(((REMOTE.ipv4, 0), (REMOTE.ipv6, 5)), Revision(0)))
+    assert (len(changed.owners), [*changed.ages]) == (2, [REMOTE.ipv6])
+
+
 @given(st.lists(st.tuples(st.sampled_from((LOCAL, REMOTE)), st.booleans()), max_size=8))
 def test_local_pod_wins_address_conflict_with_remote_pod(history: list[tuple[Endpoint, bool]]) -> None:
     """A remote row never overrides a local one, even for an agent that receives only the remote."""

@@ -6,7 +6,7 @@ receives no updates about other pods. It therefore polls the identity component 
 of each remote address in its flows.
 
 A freed address is reused only after a delay (services/agent/network/node/pool.py) that lets every
-node poll.
+node poll. The flows that a node has opened to the new pod before its poll continue.
 """
 
 import asyncio
@@ -20,9 +20,11 @@ from cilia.contracts.identities import Reserved
 from cilia.contracts.identity_service import IDENTITY_OWNERS, CheckOwners
 from cilia.contracts.ids import Revision
 from cilia.contracts.tables import NOBODY
+from cilia.datapath.errors import DatapathError
 from cilia.errors import Refused, Unavailable
 from services.agent.base.address import HOST_BITS, Prefix, ip_text, ip_to_int
 from services.agent.network.ipcache.location import Location
+from services.agent.network.ipcache.new_owners import Takeover
 
 log = logging.getLogger(__name__)
 
@@ -67,6 +69,7 @@ class GenerationPoller:
         peers: Returns the addresses of remote pods in this node's flows.
         put: Receives the complete map of address -> endpoint generation.
         sequence: Returns a revision that includes all pods that these flows can involve.
+        record: Receives the pods that replace a known owner, before ``put``. Raises DatapathError.
     """
 
     def __init__(
@@ -75,8 +78,11 @@ class GenerationPoller:
         peers: Callable[[], Set[int]],
         put: Callable[[Mapping[int, int]], None],
         sequence: Callable[[], int],
+        *,
+        record: Callable[[Iterable[Takeover]], None],
         random: Random | None = None,
     ) -> None:
+        self._record = record
         self._bus = bus
         self._peers = peers
         self._put = put
@@ -125,4 +131,11 @@ class GenerationPoller:
         known = tuple((ip_text(address), self._owners.known.get(address, 0)) for address in addresses)
         request = CheckOwners(known, Revision(self._sequence()))
         response = await self._bus.call(IDENTITY_OWNERS, request, timeout=REQUEST_TIMEOUT_SECONDS)
+        if ages := response.ages:
+            try:
+                self._record(
+                    Takeover(ip_to_int(each), owner, ages[each]) for each, owner in response.owners if each in ages
+                )
+            except DatapathError as error:  # the old pods' flows must end anyway
+                log.warning("failed to keep the flows of pods that reuse an address: %s", error)
         return {ip_to_int(address): owner for address, owner in response.owners}

@@ -18,6 +18,7 @@ from services.agent.network.ipcache.drift import IpcacheDrift
 from services.agent.network.ipcache.generations import GenerationPoller
 from services.agent.network.ipcache.location import Location
 from services.agent.network.ipcache.maps import IpcacheMap
+from services.agent.network.ipcache.new_owners import NewOwners
 from services.agent.network.ipcache.peers import PeerAddresses
 from services.agent.network.ipcache.reconciler import EnforcedPolicy, IpcacheReconciler, IpcacheSources
 from services.agent.network.ipcache.revisions import AddressRevisions
@@ -59,6 +60,7 @@ class IpcacheSubsystem(Subsystem):
             lambda: self.desired.with_known_owners(conntrack.peers),
             self.reconciler.set_generations,
             lambda: tables.nodes.sequence(ONE_SHARD),
+            record=self.own(NewOwners(kernel.objects)).record,
         )
         self._owners.restore(self._map.entries)
         self.peers = policy.peers = PeerAddresses(tables.addresses, self.reconciler, policy.reconciler.peers_known)

@@ -25,12 +25,17 @@ class Setting:
         self.peers = {ip_to_int(A), ip_to_int(B)}
         self.written: Mapping[int, int] = {}
         self.bus = ScriptedBus(identity_owners=self.answer)
-        self.owners = GenerationPoller(self.bus.as_bus(), lambda: self.peers, self.put, lambda: 5)
+        self.ages, self.takeovers = {}, []
+        self.owners = GenerationPoller(
+            self.bus.as_bus(), lambda: self.peers, self.put, lambda: 5, record=self.takeovers.extend
+        )
 
     def answer(self, request: CheckOwners) -> OwnersChanged:
         assert request.at_least == 5
         now = ((address, self.truth.get(address, NOBODY), believed) for address, believed in request.owners)
-        return OwnersChanged(tuple((address, owner) for address, owner, believed in now if owner != believed))
+        return OwnersChanged(
+            tuple((address, owner) for address, owner, believed in now if owner != believed), self.ages
+        )
 
     def put(self, numbers: Mapping[int, int]) -> None:
         self.written = dict(numbers)
@@ -45,6 +50,15 @@ async def test_agent_tracks_owning_pod_only_for_ips_with_flows() -> None:
     setting.peers = {ip_to_int(A)}
     await setting.owners.check()
     assert setting.written == {ip_to_int(A): 9}
+
+
+@in_fake_time
+async def test_agent_records_how_long_a_new_pod_has_had_its_address() -> None:
+    setting = Setting()
+    await setting.owners.check()
+    setting.truth, setting.ages = {A: 9, B: 10}, {A: 12.5}
+    await setting.owners.check()
+    assert setting.takeovers == [(ip_to_int(A), 9, 12.5)]
 
 
 @in_fake_time
