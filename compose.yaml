@@ -143,7 +143,7 @@ services:
         --advertise-client-urls https://etcd:2379 --listen-metrics-urls http://127.0.0.1:2381
         --client-cert-auth --client-cert-allowed-hostname etcd-client.cilia --enable-grpc-gateway=false
         --trusted-ca-file /tls/ca.crt --cert-file /tls/tls.crt --key-file /tls/tls.key --client-crl-file /tls/revoked.crl
-        --max-txn-ops 10000 --max-request-bytes 10485760
+        --max-txn-ops 10000 --max-request-bytes 10485760 --snapshot-count 10000
         --auto-compaction-mode periodic --auto-compaction-retention 10m"
       depends_on: {pki: *done}
       volumes: ["etcd:/var/lib/etcd", {<<: *tls, volume: {subpath: etcd}}]

@@ -244,6 +244,7 @@ def _etcd_command(layout: Layout, pki: PkiDirectory | None) -> tuple[str, ...]:
         "initial-cluster": f"one={peer}",
         "max-txn-ops": MAX_TXN_OPS,
         "max-request-bytes": MAX_REQUEST_BYTES,
+        "snapshot-count": 1000,  # etcd keeps its log in memory until a snapshot
         "auto-compaction-mode": "periodic",
         "auto-compaction-retention": "10m",
     }

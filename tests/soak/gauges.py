@@ -4,7 +4,7 @@ import json
 import os
 import re
 import subprocess
-from collections import defaultdict
+from collections import Counter, defaultdict
 from contextlib import suppress
 
 from cilia.contracts.agent import MapContents, MapList, MapQuery
@@ -86,7 +86,10 @@ def _measure_etcd(cluster, owner):
     keys, (member,) = Keys(cluster.layout.name), ask("endpoint", "status")
     revisions = (count(keys.policy_revisions), count(keys.service_revisions))
     excess = sum(max(each - MAX_REVISIONS, 0) for each in revisions)  # a history fills up for longer than a run lasts
+    names = subprocess.check_output([*etcdctl(cluster), "get", keys.root, "--prefix", "--keys-only"], text=True).split()
+    groups = Counter(name.removeprefix(keys.root).partition("/")[0] for name in names)
     return {
+        **{Gauge(Unit.KEYS, f"{owner} {group}"): Reading(number) for group, number in groups.items()},
         Gauge(Unit.KEYS, owner): Reading(count("") - sum(revisions) + excess),
         Gauge(Unit.DISK, owner): Reading(member["Status"]["dbSize"] >> 10),
     }

@@ -29,4 +29,5 @@
 {{- end }}
 - --auto-compaction-mode=periodic
 - --auto-compaction-retention=10m
+- --snapshot-count=10000
 {{- end }}
