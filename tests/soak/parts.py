@@ -8,6 +8,7 @@ EDGE = NODES[1:]
 """The nodes that have the servers, the gateway's replicas and the egress gateways."""
 WEST = "west"
 TRUNK = "the link between the clusters"
+NEXT_HOP = "the router's choice of a node for an open connection"
 
 
 def machine(node):

@@ -1,6 +1,7 @@
 """The requests of the soak's clients, with their verdicts and their parts."""
 
 from collections.abc import Callable
+from contextlib import contextmanager
 from functools import partial
 from random import randrange
 from typing import NamedTuple
@@ -15,7 +16,7 @@ from tests.soak.manifests import (
     GATEWAY,
     PLAIN,
 )
-from tests.soak.parts import EDGE, NODES, WEST, between, dns_over_tcp, machine, proxy, replica, through_edge
+from tests.soak.parts import EDGE, NEXT_HOP, NODES, WEST, between, dns_over_tcp, machine, proxy, replica, through_edge
 from tests.soak.servers import FORBIDDEN
 
 NAMES = 20
@@ -44,6 +45,22 @@ def _request(site, server, send, sender, *arguments, **options):
             raise
 
     return request
+
+
+@contextmanager
+def _noting_new_next_hop(site, address):
+    """Declare an outage if a request fails while the router gains a next hop.
+
+    The router then hashes open connections to other nodes. A lost next hop is no such excuse.
+    """
+    before = site.fabric.router.next_hops(address)
+    try:
+        yield
+    except Exception:
+        if site.fabric.router.next_hops(address) > before > 0:
+            with site.oracle.outage(NEXT_HOP):
+                site.journal.note(f"  the router gained a next hop for {address} during a request")
+        raise
 
 
 def visitors_paths(site, node, pod, *, is_friend):
@@ -82,11 +99,15 @@ def all_paths(site):
         return request
 
     def https(directory):
-        return lambda family, seconds: curl(world, GATEWAY[family], site.trusted, seconds, directory)
+        def request(family, seconds):
+            with _noting_new_next_hop(site, GATEWAY[family]):
+                curl(world, GATEWAY[family], site.trusted, seconds, directory)
+
+        return request
 
     api, dns, remote = between("node1", "node2"), between("node1", "node3"), between("node1", WEST) | {proxy(WEST)}
     filtered, web, egress = api | {proxy("node2")}, through_edge("node1"), through_edge(*NODES)
-    gateway = through_edge(*EDGE) | {*map(replica, EDGE)}
+    gateway = through_edge(*EDGE) | {*map(replica, EDGE), NEXT_HOP}
     return [
         Path("pod: TCP", True, to("api", get, client, PLAIN), api),
         Path("pod: UDP", True, to("api", echo, client, PLAIN), api, 0.1),
