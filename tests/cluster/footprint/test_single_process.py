@@ -118,6 +118,7 @@ def test_single_process_control_plane_recovers_failed_component_in_isolation(clu
     with hubble, ipam:
         cluster.start(FIRST, wait=False)
         block_until(lambda: "hubble: failed" in cluster.problems()[FIRST])
+        block_until(lambda: "policy: " not in cluster.problems()[FIRST])
         policies.apply(OTHER % (1, 8001))
         block_until(lambda: restarts(cluster).get("ipam"))
     block_until(lambda: not cluster.problems()[FIRST])
