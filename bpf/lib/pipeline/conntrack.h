@@ -52,6 +52,14 @@ static __always_inline __u32 source_ifindex_of(struct __sk_buff *ctx, const stru
 	return packet->hook == HOOK_FROM_OVERLAY ? overlay_ifindex : 0;
 }
 
+/* Return true if a pod's connection to this identity may need another path than an earlier one with
+ * the same ports. stage_egress() and must_keep_identity() must then see its SYN. */
+static __always_inline bool may_get_other_path(__u32 identity)
+{
+	return (has_egress_gateway && is_external_identity(identity)) ||
+	       (has_host_firewall && is_remote_node(identity));
+}
+
 /* Return true if a packet arrives where this side of its flow is expected: on the same device and,
  * from the overlay, from the same node with the same identity. An ICMP error may have any identity,
  * because the entry has a remote pod's own identity only after that pod's first reply. A host and
@@ -68,9 +76,9 @@ __noinline bool is_expected_source(struct __sk_buff *ctx, const struct packet *p
 	if ((side_of(entry, from)->source_ifindex & ~SOURCE_ROUTER) !=
 	    source_ifindex_of(ctx, packet))
 		return false;
-	if (packet->hook == HOOK_FROM_POD) /* stage_egress() must see every SYN for the world */
-		return !is_to_tunnel(packet) && !(has_egress_gateway && is_syn(packet) &&
-						  is_external_identity(identity_of(entry, !from)));
+	if (packet->hook == HOOK_FROM_POD)
+		return !is_to_tunnel(packet) &&
+		       !(is_syn(packet) && may_get_other_path(identity_of(entry, !from)));
 	if (is_behind_host(entry, from))
 		return packet->hook == HOOK_TO_POD && is_forwarded_for_pod(ctx, packet);
 	identity = identity_of(entry, from);

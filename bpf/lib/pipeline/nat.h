@@ -109,9 +109,9 @@ static __always_inline void find_pod_source(struct __sk_buff *ctx, struct pipeli
 	find_source(ctx, &state->route, state->packet.protocol);
 }
 
-/* Remove the mapping in `state->nat_target` if the route now has another source address; returns
- * true if it did. A TCP connection would not survive that, so it keeps any address that the node
- * still has. */
+/* Remove the mapping in `state->nat_target` if the route now has another source address, or if the
+ * destination can now route to pods; returns true if it did. A TCP connection would not survive
+ * that, so it keeps any address that the node still has. */
 __noinline bool remove_rerouted(struct __sk_buff *ctx, struct pipeline *state)
 {
 	const struct nat_target *target;
@@ -128,7 +128,7 @@ __noinline bool remove_rerouted(struct __sk_buff *ctx, struct pipeline *state)
 	    !describe_local_source(packet, &state->info))
 		return false;
 	find_pod_source(ctx, state);
-	if (is_same_address(&state->route.source, &target->address))
+	if (is_same_address(&state->route.source, &target->address) && !is_non_masquerade(packet))
 		return false;
 	reply = &state->nat_request.reply;
 	nat_key_of(packet, reply);

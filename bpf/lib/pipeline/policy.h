@@ -218,7 +218,7 @@ __noinline int route_entry(struct __sk_buff *ctx, struct pipeline *state,
 	decision = &state->decision;
 	/* A tunnelled flow follows a virtual IP to another node. */
 	if (must_keep_identity(decision) && !state->info.is_reply &&
-	    (!old || next_hop_of(initiator_of(old)).tunnel))
+	    (!old || next_hop_of(initiator_of(old)).tunnel || may_change_source(packet, old)))
 		decision->destination.tunnel = tunnel_to_node(&packet->destination);
 	decision->routed_hop =
 	    has_routed_end(decision) ? choose_routed_hop(ctx, state, old) : NEXT_HOP_HOST;

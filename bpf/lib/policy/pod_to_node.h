@@ -11,13 +11,17 @@
 #pragma once
 
 #include <linux/bpf.h>
+#include <linux/in.h>
 #include <stdbool.h>
 #include <bpf/bpf_helpers.h>
 
 #include "lib/base/config.h"
 #include "lib/base/packet.h"
+#include "lib/ct/entry.h"
 #include "lib/lookup/locate.h"
+#include "lib/parse/l4.h"
 #include "lib/policy/decision.h"
+#include "maps/conntrack.h"
 #include "maps/identity.h"
 #include "maps/metrics.h"
 
@@ -27,6 +31,16 @@ static __always_inline bool must_keep_identity(const struct decision *decision)
 {
 	return has_host_firewall && decision->source.endpoint &&
 	       is_remote_node(decision->destination.identity);
+}
+
+/* Return true if a known flow may change to the tunnel: it begins again, or it is not TCP and began
+ * while its destination was no node, as during the replacement of a node. */
+static __always_inline bool may_change_source(const struct packet *packet,
+					      const struct ct_entry *old)
+{
+	if (packet->protocol == IPPROTO_TCP)
+		return is_syn(packet);
+	return is_external_identity(identity_of(old, !old->initiator));
 }
 
 /* Return the tunnel endpoint for an address of another node, or 0 if its pods are routed. */

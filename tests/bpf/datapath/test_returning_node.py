@@ -1,0 +1,86 @@
+"""Tests flows to an address that was outside the cluster when they began, and is now a node's.
+
+A replaced node is absent for a while. A flow that stayed masqueraded would count as the sender's
+node, so host policy would deny a pod that it allows.
+"""
+
+import pytest
+
+from cilia.abi.enums import NextHopKind
+from cilia.datapath.clock import TICKS_PER_SECOND
+from laboratory.datapath.packets import tcp, udp
+from laboratory.datapath.rig import EGRESS, NAT_PROGRAMS, NODE, REMOTE_NODE, A, Pod, node, populate, reset
+from tests.bpf.datapath.test_masquerade import ends, out
+
+PEER = Pod("192.0.2.77", REMOTE_NODE)
+MASQUERADED, TUNNELLED = "masqueraded", "tunnelled"
+
+
+@pytest.fixture(scope="module")
+def overlay():
+    with node(variables={"masquerades": 1, "has_host_firewall": 1}, programs=NAT_PROGRAMS) as made:
+        yield made
+
+
+@pytest.fixture(scope="module")
+def native():
+    variables = {"masquerades": 1, "is_native": 1, "ticks_per_second": TICKS_PER_SECOND}
+    with node(variables=variables, has_overlay=False, programs=NAT_PROGRAMS) as made:
+        yield made
+
+
+def prepare(here):
+    reset(here)
+    populate(here)
+    here.allow(A, EGRESS)
+    return here
+
+
+def add_node(here):
+    here.locate(PEER.address, REMOTE_NODE, PEER.address, routed=True)
+    here.renew(PEER.address)
+
+
+def path_of(here, frame):
+    here.run("from_pod", frame, "lxc1")
+    _, entry = here.flow()
+    return TUNNELLED if entry.side[entry.initiator].kind == NextHopKind.TUNNEL else MASQUERADED
+
+
+@pytest.mark.parametrize("make", [tcp, udp])
+def test_flow_that_began_without_the_node_uses_the_tunnel_once_it_is_back(overlay, make):
+    here = prepare(overlay)
+    assert path_of(here, make(A, PEER)) == MASQUERADED
+    add_node(here)
+    assert path_of(here, make(A, PEER)) == TUNNELLED
+
+
+def test_open_connection_stays_masqueraded_until_its_port_is_reused(overlay):
+    here = prepare(overlay)
+    assert path_of(here, tcp(A, PEER)) == MASQUERADED
+    add_node(here)
+    assert path_of(here, tcp(A, PEER, flags="A")) == MASQUERADED
+    assert path_of(here, tcp(A, PEER)) == TUNNELLED
+
+
+def source_after_check(here, frame):
+    """Return the source address with which a frame leaves when its mapping is next checked."""
+    for key, entry in here.nat.items():
+        here.nat.update(key, entry._replace(checked=(entry.checked - 2 * TICKS_PER_SECOND) % 2**32))
+    return ends(out(here, frame))[0]
+
+
+@pytest.mark.parametrize("make", [tcp, udp])
+def test_mapping_ends_when_its_destination_can_route_to_pods(native, make):
+    here = prepare(native)
+    assert [source_after_check(here, make(A, PEER)) for _ in range(2)] == [NODE, NODE]
+    add_node(here)
+    assert source_after_check(here, make(A, PEER)) == A.address
+    assert here.nat.items() == []
+
+
+def test_open_connection_keeps_its_mapping_when_its_destination_can_route_to_pods(native):
+    here = prepare(native)
+    assert source_after_check(here, tcp(A, PEER)) == NODE
+    add_node(here)
+    assert source_after_check(here, tcp(A, PEER, flags="A")) == NODE
