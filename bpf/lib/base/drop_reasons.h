@@ -74,7 +74,7 @@ enum drop_reason {
 	DROP_NO_FRONTEND = 249,      /* to a service's address, but not to its ports */
 	DROP_NAT_QUOTA = 250,        /* the pod has reached its quota of NAT mappings */
 	DROP_NAT_NO_ROOM = 251,      /* cilia_nat is full, and the pod has no idle mapping */
-	DROP_NO_REMOTE_NODE = 252,   /* from or to a pod address with no known node */
+	DROP_NO_REMOTE_NODE = 252,   /* from or to a pod with no node, or to a deleted node */
 	DROP_UNKNOWN_NEXT_HOP = 253, /* the next hop is of a kind that the program cannot use */
 	DROP_UNKNOWN_DEVICE = 254,   /* routed to a device that the agent has not seen yet */
 	/* Reset, because the connection cannot follow a change of DNS, HTTP or TLS rules, or the

@@ -253,6 +253,8 @@ static __always_inline int build_entry(struct __sk_buff *ctx, struct pipeline *s
 	decision->proxy.is_upstream = packet->is_from_envoy;
 	if (old) {
 		restore_flow(state, old);
+		if (has_lost_node(packet, old, lookup->from, &decision->destination))
+			return -DROP_NO_REMOTE_NODE;
 	} else if (is_icmp_reply(packet)) {
 		return -DROP_CT_INVALID;
 	} else if (packet->protocol == IPPROTO_TCP && !is_syn(packet)) {

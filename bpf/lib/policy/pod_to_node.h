@@ -18,6 +18,7 @@
 #include "lib/base/config.h"
 #include "lib/base/packet.h"
 #include "lib/ct/entry.h"
+#include "lib/ct/next_hop.h"
 #include "lib/lookup/locate.h"
 #include "lib/parse/l4.h"
 #include "lib/policy/decision.h"
@@ -41,6 +42,17 @@ static __always_inline bool may_change_source(const struct packet *packet,
 	if (packet->protocol == IPPROTO_TCP)
 		return is_syn(packet);
 	return is_external_identity(identity_of(old, !old->initiator));
+}
+
+/* Return true if a TCP connection used the tunnel to a node that has since been deleted. On another
+ * path it would be reset, and the data that it sends again would not be encrypted. */
+static __always_inline bool has_lost_node(const struct packet *packet, const struct ct_entry *old,
+					  __u32 from, const struct location *destination)
+{
+	return packet->protocol == IPPROTO_TCP && !is_syn(packet) && !destination->tunnel &&
+	       is_external_identity(destination->identity) &&
+	       is_remote_node(identity_of(old, !from)) &&
+	       next_hop_of(from ? &old->side[1] : &old->side[0]).tunnel;
 }
 
 /* Return the tunnel endpoint for an address of another node, or 0 if its pods are routed. */

@@ -1,4 +1,4 @@
-"""Tests flows to an address that was outside the cluster when they began, and is now a node's.
+"""Tests pods' flows to the address of a node that leaves the cluster, or joins it.
 
 A replaced node is absent for a while. A flow that stayed masqueraded would count as the sender's
 node, so host policy would deny a pod that it allows.
@@ -6,10 +6,23 @@ node, so host policy would deny a pod that it allows.
 
 import pytest
 
-from cilia.abi.enums import NextHopKind
+from cilia.abi.enums import DropReason, NextHopKind
 from cilia.datapath.clock import TICKS_PER_SECOND
 from laboratory.datapath.packets import tcp, udp
-from laboratory.datapath.rig import EGRESS, NAT_PROGRAMS, NODE, REMOTE_NODE, A, Pod, node, populate, reset
+from laboratory.datapath.rig import (
+    EGRESS,
+    NAT_PROGRAMS,
+    NODE,
+    REMOTE_NODE,
+    TC_ACT_REDIRECT,
+    TC_ACT_SHOT,
+    WORLD,
+    A,
+    Pod,
+    node,
+    populate,
+    reset,
+)
 from tests.bpf.datapath.test_masquerade import ends, out
 
 PEER = Pod("192.0.2.77", REMOTE_NODE)
@@ -61,6 +74,29 @@ def test_open_connection_stays_masqueraded_until_its_port_is_reused(overlay):
     add_node(here)
     assert path_of(here, tcp(A, PEER, flags="A")) == MASQUERADED
     assert path_of(here, tcp(A, PEER)) == TUNNELLED
+
+
+def test_tunnelled_connection_sends_nothing_while_its_node_is_deleted_and_then_resumes(overlay):
+    here, segment = prepare(overlay), tcp(A, PEER, flags="PA")
+    add_node(here)
+    assert path_of(here, tcp(A, PEER)) == TUNNELLED
+    here.locate(PEER.address, WORLD)
+    here.renew(PEER.address)
+    here.events()
+    assert here.run("from_pod", segment, "lxc1").retval == TC_ACT_SHOT
+    assert [each.reason for each in here.events()] == [DropReason.NO_REMOTE_NODE]
+    add_node(here)
+    assert here.run("from_pod", segment, "lxc1").retval == TC_ACT_REDIRECT
+    assert path_of(here, segment) == TUNNELLED
+
+
+def test_new_connection_with_the_same_ports_reaches_a_machine_that_left_the_cluster(overlay):
+    here = prepare(overlay)
+    add_node(here)
+    assert path_of(here, tcp(A, PEER)) == TUNNELLED
+    here.locate(PEER.address, WORLD)
+    here.renew(PEER.address)
+    assert path_of(here, tcp(A, PEER)) == MASQUERADED
 
 
 def source_after_check(here, frame):
