@@ -100,9 +100,13 @@ class Barrier:
         """Record that this replica starts. This must precede its other writes."""
         with suppress(OutOfSpace):  # the replica can still serve reads
             await self.mark(0, Step.STARTED, start_id(self._service))
-            records, _ = await self._etcd.range(f"{self._keys.history(self._service)}/{Step.STARTED}/")
-            records.sort(key=lambda each: each.mod_revision)
-            await self._etcd.delete_many([each.key for each in records[:-MAX_STARTS]])
+            await self.delete_old_starts()
+
+    async def delete_old_starts(self) -> None:
+        """Keep only this component's latest starts. A recovery counts as a start."""
+        records, _ = await self._etcd.range(f"{self._keys.history(self._service)}/{Step.STARTED}/")
+        records.sort(key=lambda each: each.mod_revision)
+        await self._etcd.delete_many([each.key for each in records[:-MAX_STARTS]])
 
     async def mark(self, history: int, step: Step, name: str = "") -> None:
         """Record a step, unless etcd has lost data again since its work began in ``history``.

@@ -228,6 +228,7 @@ class Mirror:
         for source in known.sources if service == Role.IPAM else ():
             await self._etcd.txn(Txn((), (mark(Step.HELD), mark(Step.AWAITED, source))))
         await self._etcd.txn(Txn((), writes))
+        await self.barrier.delete_old_starts()
 
     async def _is_being_restored(self) -> bool:
         locks = {self._keys.restore_lock(owner) for owner in (*RESTORING_ROLES, Role.MESH)}

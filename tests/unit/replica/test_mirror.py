@@ -12,6 +12,7 @@ from cilia.contracts.ids import history_of
 from cilia.contracts.keys import Keys
 from cilia.kvstore import Record, Reset, Restored, Txn, put
 from cilia.replica.live_rows import LiveRows, restore_rows
+from cilia.replica.marks import MAX_STARTS, Step
 from cilia.replica.mirror import RESTORE_SECONDS, Mirror
 from cilia.replica.restore_lock import LOCK_SECONDS
 from tests.fakes.clock import end, in_fake_time, now
@@ -92,6 +93,23 @@ def test_etcd_restore_reverts_policies_but_keeps_live_endpoints(written_since: i
             assert follower.rows.keys() <= set(etcd.keys(KEYS.root))
             assert follower.mirror.epoch == 2
             assert history_of(follower.revisions[-1]) == 1
+
+    run()
+
+
+def test_repeated_etcd_restores_keep_only_the_latest_marks_of_starts() -> None:
+    @in_fake_time
+    async def run() -> None:
+        etcd = populated()
+        async with following(etcd) as follower:
+            for _ in range(MAX_STARTS + 2):
+                backup = etcd.back_up()
+                etcd.set(POLICY, b"new")
+                await asyncio.sleep(1)
+                etcd.restore(backup)
+                await asyncio.sleep(2 * RESTORE_SECONDS)
+            assert history_of(follower.revisions[-1]) == MAX_STARTS + 2
+            assert len(etcd.keys(f"{KEYS.history('identity')}/{Step.STARTED}/")) == MAX_STARTS
 
     run()
 
