@@ -15,7 +15,7 @@ _VERSION, _CREATE, _MOD, _VALUE = 0, 1, 2, 3  # Compare.CompareTarget
 _REVISIONS: Final = {_CREATE: "create_revision", _MOD: "mod_revision"}
 _MIN_REVISION: Final = -1
 """A revision below that of every key. It makes a condition fail."""
-_remembered = lru_cache(maxsize=4096)
+_remembered = lru_cache(maxsize=512)
 """Caches protobuf messages. They are never modified, and a burst of requests repeats a few."""
 
 

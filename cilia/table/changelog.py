@@ -6,6 +6,7 @@ leader. A new leader's first updates repeat the recent changes, because the old 
 sent them. No I/O.
 """
 
+import time
 from collections import deque
 from collections.abc import Callable, Collection, Iterable, Mapping
 from itertools import groupby, islice, repeat, takewhile
@@ -26,6 +27,8 @@ V = TypeVar("V")
 
 LOG_LIMIT: Final = 65_536
 """Maximum number of row changes in the log."""
+LOG_SECONDS: Final = 600.0
+"""Changes leave the log at about this age. A subscriber that was absent for longer resyncs."""
 MANY_SHARDS: Final = 4096
 """Packed changes to this many shards bypass the log. A subscriber that misses them resyncs."""
 MAX_SKIPS: Final = 256
@@ -85,6 +88,7 @@ class Changelog(Generic[K, V]):
         *,
         computed: Mapping[str, Mapping[K, V]] | None = None,
         log_limit: int = LOG_LIMIT,
+        clock: Callable[[], float] = time.monotonic,
     ) -> None:
         self.table = table
         self.epoch = 0
@@ -104,6 +108,8 @@ class Changelog(Generic[K, V]):
         self._log: dict[str, deque[tuple[int, Rows[K, V]]]] = {}
         self._order: deque[tuple[int, str]] = deque()  # keys of the log, the oldest first
         self._logged = 0
+        self._clock = clock
+        self._times: deque[tuple[float, int]] = deque()  # of some commits, with their sequences
         self.heads = Heads()
         self._versions: dict[str, int] = {}
         self._pending: dict[str, _Pending[K, V]] = {}
@@ -159,6 +165,7 @@ class Changelog(Generic[K, V]):
     def _begin_log(self, sequence: int, epoch: int) -> None:
         self.epoch, self.sequence, self.log_start, self._reset_at = epoch, sequence, sequence, sequence
         self._order.clear()
+        self._times.clear()
         self._logged = 0
         self.heads.reset(sequence)
         for store in (self._log, self._pending, self._versions):
@@ -199,6 +206,7 @@ class Changelog(Generic[K, V]):
             self._record_change(shard, some, traceparent)
         while self._logged > self._log_limit:
             self._forget_oldest()
+        self._forget_expired()
 
     def _record_change(self, shard: str, rows: Rows[K, V], traceparent: str) -> None:
         self._versions[shard] = self.sequence
@@ -255,6 +263,16 @@ class Changelog(Generic[K, V]):
         self._logged -= len(entries.popleft()[1])
         if not entries:
             del self._log[shard]
+
+    def _forget_expired(self) -> None:
+        """Drop old entries, so that the log of a quiet cluster does not grow for days."""
+        now, times = self._clock(), self._times
+        if not times or now - times[-1][0] >= LOG_SECONDS / 10:
+            times.append((now, self.sequence))
+        while now - times[0][0] > LOG_SECONDS:
+            _, expired = times.popleft()
+            while self._order and self._order[0][0] <= expired:
+                self._forget_oldest()
 
     def version(self, shard: str) -> tuple[int, int]:
         """Return a cache key that identifies the shard's current content."""

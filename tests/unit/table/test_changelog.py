@@ -5,7 +5,7 @@ from hypothesis import strategies as st
 
 from cilia.contracts.distribution import Beacon, Delta
 from cilia.contracts.tables import Table
-from cilia.table.changelog import Changelog
+from cilia.table.changelog import LOG_SECONDS, Changelog
 
 NUMBERS = Table[int, int]("numbers", "tests", int, int, lambda key: str(key % 10))
 
@@ -233,3 +233,15 @@ def test_replaying_state_changelog_from_any_revision_gives_current_state(
             assert {k: v for k, v in state.items() if k % 10 == shard} == {
                 k: v for k, v in now.items() if k % 10 == shard
             }
+
+
+def test_changelog_forgets_old_changes_but_still_knows_unchanged_shards() -> None:
+    minute = 0
+    changelog = Changelog(NUMBERS, clock=lambda: minute * 60)
+    changelog.reset({2: 20}, 1, 1)
+    for minute in range(2, 62):
+        changelog.commit(minute, {1: minute})
+    oldest = minute - int(LOG_SECONDS / 60) - 1
+    assert changelog.changes("1", oldest) == {1: minute}
+    assert changelog.changes("1", oldest - 1) is None
+    assert changelog.changes("2", 1) == {}
