@@ -100,10 +100,11 @@ SUITES: Final = _with_paths(
     Suite("check", "lint, format, types, layers, generated files, verifier cost", "make check", 2, InCi.ALWAYS),
     Suite(
         "verifier",
-        "the data plane loads on Linux 6.1, the oldest supported kernel, in QEMU",
-        "python -m tools.kernels --allow-skip --steps load 6.1",
+        "the arm64 objects have their barriers; the data plane loads on Linux 6.1, the oldest supported, in QEMU",
+        "pytest tests/arm64 && python -m tools.kernels --allow-skip --steps load 6.1",
         minutes=1,
         in_ci=InCi.ALWAYS,
+        tests=("tests/arm64",),
         packages=("qemu",),
     ),
     Suite(
