@@ -1,7 +1,8 @@
 """Turns off Hypothesis's time limits, which fail on a busy machine.
 
 It also keeps the garbage collector away from the collected tests, which live until the run ends,
-and lets only one of the parallel workers compile each test module.
+lets only one of the parallel workers compile each test module, and orders the modules so that the
+workers do not all wait at the same time.
 """
 
 import fcntl
@@ -19,6 +20,13 @@ settings.load_profile("untimed")
 # Hypothesis would parse the source of each imported module for literals to try, in every worker.
 patch("hypothesis.internal.conjecture.providers.is_local_module_file", lambda _: False).start()
 os.environ["LANGUAGE"] = "C"  # or argparse searches the disk for a translation of each of its texts
+
+WAITING = ("tests/smoke/", "tests/services/", "tests/chaos/", "tests/bench/")
+"""Tests that mostly wait for other processes."""
+COMPUTING = ("tests/simulation/", "tests/property/", "tests/unit/")
+"""Tests that keep a core busy. tests/bpf is not among them, because its packages share fixtures."""
+WAITING_SHARE = 0.8
+"""The part of the computing modules among which the waiting ones run. Short tests end the run."""
 
 
 @pytest.fixture(autouse=True)
@@ -57,6 +65,15 @@ def pytest_collection():
         return (yield)
     finally:
         gc.enable()
+
+
+def pytest_collection_modifyitems(items):
+    """Spread the waiting modules evenly among the computing ones, after all others."""
+    places = {}
+    for directories, share in ((WAITING, WAITING_SHARE), (COMPUTING, 1)):
+        modules = dict.fromkeys(item.path for item in items if item.nodeid.startswith(directories))
+        places |= {path: (share * number / len(modules), share) for number, path in enumerate(modules)}
+    items.sort(key=lambda item: places.get(item.path, ()))
 
 
 def pytest_collection_finish():
