@@ -12,7 +12,8 @@ from bench.traffic import PORT, Generator, TrafficFailed, TrafficPath, compiled_
 from cilia.localcluster.layout import Layout
 from cilia.localcluster.namespaces import namespaces_of
 
-SECONDS = 0.05
+SECONDS = 0.2
+"""Long enough for the generator to get some processor time on a busy machine."""
 
 
 @pytest.fixture(scope="module")

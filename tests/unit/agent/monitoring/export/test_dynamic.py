@@ -39,8 +39,8 @@ class Node:
     def flows(self, name: str) -> list[dict[str, object]]:
         return [json.loads(line)["flow"] for line in (self.directory / f"{name}.log").read_text().splitlines()]
 
-    def has_started(self, name: str) -> Callable[[], bool]:
-        return (self.directory / f"{name}.log").exists
+    def has_started(self, *names: str) -> Callable[[], bool]:
+        return lambda: all((self.directory / f"{name}.log").exists() for name in names)
 
     def warning(self) -> str:
         return "".join(self.export.warnings())
@@ -59,7 +59,7 @@ async def node(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> AsyncIterator
 
 async def test_dynamic_exports_start_change_and_stop_without_losing_flows(node: Node) -> None:
     node.write(drops=DROPS | {"fieldMask": ["verdict"]}, old=DROPS, same={})
-    await wait_until(node.has_started("drops"))
+    await wait_until(node.has_started("drops", "old", "same"))
     node.add()
     node.write(drops=DROPS | {"fieldMask": ["Type"]}, same={}, new={})
     await wait_until(node.has_started("new"))
@@ -91,7 +91,7 @@ async def test_dynamic_exports_continue_and_warn_while_their_file_is_bad(node: N
 async def test_dynamic_export_takes_no_flows_after_its_end(node: Node, monkeypatch: pytest.MonkeyPatch) -> None:
     soon = time.time() + 3600
     node.write(past={"end": "2020-01-01T00:00:00-07:00"}, soon={"end": str(datetime.fromtimestamp(soon, UTC))}, on={})
-    await wait_until(node.has_started("soon"))
+    await wait_until(node.has_started("soon", "on"))
     node.add()
     monkeypatch.setattr(time, "time", lambda: soon + 1)
     node.add()
