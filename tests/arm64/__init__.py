@@ -1,1 +1,1 @@
-"""Tests of the BPF objects for arm64, which they compile first. The suite ``verifier`` runs them."""
+"""Tests of the BPF objects for arm64. The suite ``verifier`` runs them."""

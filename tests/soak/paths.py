@@ -1,7 +1,6 @@
 """The requests of the soak's clients, with their verdicts and their parts."""
 
 from collections.abc import Callable
-from contextlib import contextmanager
 from functools import partial
 from random import randrange
 from typing import NamedTuple
@@ -47,17 +46,17 @@ def _request(site, server, send, sender, *arguments, **options):
     return request
 
 
-@contextmanager
-def _noting_new_next_hop(site, address):
-    """Declare an outage if a request fails while the router gains a next hop.
+def _to_gateway(site, directory, family, seconds):
+    """Send a request, and declare an outage if it fails while the router gains a next hop.
 
     The router then hashes open connections to other nodes. A lost next hop is no such excuse.
     """
-    before = site.fabric.router.next_hops(address)
+    address, router = GATEWAY[family], site.fabric.router
+    before = router.next_hops(address)
     try:
-        yield
+        curl(site.east.external_host(), address, site.trusted, seconds, directory)
     except Exception:
-        if site.fabric.router.next_hops(address) > before > 0:
+        if router.next_hops(address) > before > 0:
             with site.oracle.outage(NEXT_HOP):
                 site.journal.note(f"  the router gained a next hop for {address} during a request")
         raise
@@ -98,13 +97,6 @@ def all_paths(site):
 
         return request
 
-    def https(directory):
-        def request(family, seconds):
-            with _noting_new_next_hop(site, GATEWAY[family]):
-                curl(world, GATEWAY[family], site.trusted, seconds, directory)
-
-        return request
-
     api, dns, remote = between("node1", "node2"), between("node1", "node3"), between("node1", WEST) | {proxy(WEST)}
     filtered, web, egress = api | {proxy("node2")}, through_edge("node1"), through_edge(*NODES)
     gateway = through_edge(*EDGE) | {*map(replica, EDGE), NEXT_HOP}
@@ -134,8 +126,8 @@ def all_paths(site):
         Path("host: edited port", "host", to("node2", handshake, client, EDITED), api),
         Path("host: stranger", False, to("node2", handshake, stranger, PLAIN)),
         Path("host: world", False, to("node2", handshake, world, PLAIN)),
-        Path("gateway: HTTPS", True, https("/public"), gateway, 0.7),
-        Path("gateway: no route", False, https("/admin"), pause_seconds=5),
+        Path("gateway: HTTPS", True, partial(_to_gateway, site, "/public"), gateway, 0.7),
+        Path("gateway: no route", False, partial(_to_gateway, site, "/admin"), pause_seconds=5),
         Path("egress: masqueraded", True, to("world", get, client, PLAIN)),
         Path("egress: kept connection", True, kept("partner", PLAIN), egress),
         Path("mesh: global Service", True, to("remote-service", get, client, 80), remote),
