@@ -68,8 +68,7 @@ class TrafficHolds:
 
     Args:
         renew_flows: Makes the data plane re-evaluate the flows of an address.
-        wait_for_host: Waits until this node's host policy has a revision. None while the host
-            firewall is off.
+        wait_for_policies: Waits until this node enforces a revision, for its pods and itself.
     """
 
     def __init__(
@@ -82,9 +81,10 @@ class TrafficHolds:
         endpoints: Endpoints,
         nodes: TableSubscriber[NodeName, Node],
         renew_flows: Callable[[int], None],
-        wait_for_host: Callable[[Revision], Awaitable[None]] | None = None,
+        wait_for_policies: Callable[[Revision], Awaitable[None]],
+        has_host_firewall: bool = False,
     ) -> None:
-        self._wait_for_host = wait_for_host
+        self._wait_for_policies, self._has_host_firewall = wait_for_policies, has_host_firewall
         self._bus = bus
         self._node = node
         self.table = table
@@ -125,7 +125,7 @@ class TrafficHolds:
         """Yield a description of the traffic that is held back, if there is any."""
         if pods := [pod.full_name for pod in self._endpoints if pod.id in self._holds or pod.id in self._inherited]:
             nodes = set[str]().union(*(hold.nodes for hold in self._holds.values()))
-            peers = "pods and firewalled hosts" if self._wait_for_host else "pods"
+            peers = "pods and firewalled hosts" if self._has_host_firewall else "pods"
             yield (
                 f"traffic between {_join_few(pods)} and the {peers} on {_join_few(nodes) or 'other nodes'} is dropped "
                 "(peer-not-ready) until the agents there confirm which policy rules apply; check those agents"
@@ -179,9 +179,9 @@ class TrafficHolds:
         self._previous.remove(pod.addresses)
 
     async def _confirm_here(self, pod: Pod, revision: Revision) -> None:
-        """Wait for this node's host policy and gateways, because no hold covers the own node."""
-        if revision and self._wait_for_host:
-            await self._wait_for_host(revision)
+        """Wait for this node's policies and gateways, because no hold covers the own node."""
+        if revision:
+            await self._wait_for_policies(revision)
         await self.confirming_pod.emit(
             AwaitAddresses(tuple(filter(None, pod.addresses)), pod.identity, revision=revision)
         )
@@ -263,7 +263,7 @@ class TrafficHolds:
 
     def _addresses_of(self, row: Node) -> tuple[Prefix, ...]:
         """Return the addresses that a node's host policy protects, the registered one first."""
-        if self._wait_for_host is None:
+        if not self._has_host_firewall:
             return ()
         if (texts := (row.ipv4, row.ipv6, *row.addresses)) not in self._blocks:
             self._blocks[texts] = tuple(Prefix(ip_to_int(each)) for each in texts if each)
@@ -313,7 +313,7 @@ class TrafficHolds:
         rows = self._rows
         hold.nodes = {each for each in hold.nodes if each in rows and not rows[each].runs_cilium} - {self._node}
         held = [block for node in hold.nodes for block in self._blocks_of(rows[node])]
-        if self._wait_for_host:
+        if self._has_host_firewall:
             held += (each for node in hold.nodes - hold.open_hosts for each in self._addresses_of(rows[node]))
         self._write(endpoint, dict.fromkeys(held, hold.revision))
         self._inherited.discard(endpoint)

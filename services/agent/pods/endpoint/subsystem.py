@@ -116,7 +116,8 @@ class EndpointSubsystem(Subsystem):
                 endpoints=store.endpoints,
                 nodes=node.tables.nodes,
                 renew_flows=table.renew,
-                wait_for_host=policy.wait_for_host if config.host_firewall else None,
+                wait_for_policies=policy.wait_revision,
+                has_host_firewall=config.host_firewall,
             )
             opened.callback(holds.close)
             parts = LifecycleDeps(

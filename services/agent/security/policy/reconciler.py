@@ -25,7 +25,6 @@ from typing import Final
 
 from cilia.concurrency.notify import AsyncSignal, Broadcast, Signal, Wakeup, finishes_within
 from cilia.contracts.agent import RuleNeeds
-from cilia.contracts.host_policy import is_host_version
 from cilia.contracts.ids import Identity, Revision
 from cilia.contracts.shared_sets import is_shared_set
 from cilia.contracts.tables import PolicyEntry, PolicyKey, SubjectKey
@@ -192,19 +191,11 @@ class PolicyReconciler(SlotContents):
 
     async def wait_revision(self, revision: Revision) -> None:
         """Wait until the policy of ``revision`` is enforced or refused for every local identity."""
-        await self._wait_subjects(revision, self._wanted)
-
-    async def wait_for_host(self, revision: Revision) -> None:
-        """Like :meth:`wait_revision`, but only for the host's versions and the shared sets."""
-        if any(map(is_host_version, self._wanted)):
-            await self._wait_subjects(revision, set(filterfalse(is_for_pods, self._wanted)))
-
-    async def _wait_subjects(self, revision: Revision, subjects: set[Identity]) -> None:
-        for identity in tuple(subjects):
+        for identity in tuple(self._wanted):
             while identity in self._wanted and self._resolved.sequence(str(identity)) < revision:
                 # The identity may cease to be wanted meanwhile.
                 await finishes_within(SHARD_WAIT_SECONDS, self._resolved.wait_sequence(str(identity), revision))
-        waited = subjects & self._wanted
+        waited = set(self._wanted)
         for identity in waited:
             self._enqueue([identity])
         while self._pending.contains_any(waited & self._wanted):

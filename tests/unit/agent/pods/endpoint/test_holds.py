@@ -37,12 +37,13 @@ class Cluster:
     """The bus and the nodes table, as n1 sees them. n2 and n3 must confirm, and n2 is dead."""
 
     subjects = Subjects("test")
-    open_hosts, wait_for_host = (), None
+    open_hosts, has_host_firewall = (), False
 
     def __init__(self, size=4):
         self.nodes = {f"n{n}": Node(f"n{n}", f"192.0.2.{n}", pod_cidrs=(f"10.{n}.0.0/24",)) for n in range(1, size + 1)}
         self.confirming, self.dead, self.questions, self.renewed = ("n1", "n2", "n3"), {"n2"}, [], []
         self.objects, self.endpoints = FakeObjects().loaded, Endpoints([VAULT])
+        self.wait_for_policies = AsyncMock()
         self.restart()
 
     def restart(self):
@@ -55,7 +56,8 @@ class Cluster:
             endpoints=self.endpoints,
             nodes=self,
             renew_flows=self.renewed.append,
-            wait_for_host=self.wait_for_host,
+            wait_for_policies=self.wait_for_policies,
+            has_host_firewall=self.has_host_firewall,
         )
 
     async def wait_complete(self): ...
@@ -189,12 +191,20 @@ async def test_full_map_keeps_previous_hold_and_tracks_entries_that_fitted():
 
 
 @in_fake_time
+@pytest.mark.parametrize(("confirming", "revisions"), [(("n1",), [5]), (("n3",), [])])
+async def test_new_pod_waits_for_the_policies_of_its_neighbours_only_if_they_restrict_it(confirming, revisions):
+    cluster = Cluster()
+    cluster.confirming = confirming
+    await cluster.connect()
+    assert [call.args[0] for call in cluster.wait_for_policies.await_args_list] == revisions
+
+
 async def test_new_pod_waits_for_its_own_host_policy_and_is_held_for_silent_hosts_that_have_one():
     cluster = Cluster()
-    cluster.dead, cluster.open_hosts, cluster.wait_for_host = {"n2", "n3"}, ("n3",), AsyncMock()
+    cluster.dead, cluster.open_hosts, cluster.has_host_firewall = {"n2", "n3"}, ("n3",), True
     cluster.restart()
     await cluster.connect()
-    cluster.wait_for_host.assert_awaited_once_with(5)
+    cluster.wait_for_policies.assert_awaited_once_with(5)
     for _ in range(2):
         assert cluster.held() == [*DEAD_BLOCK, "10.3.0.0/24", "192.0.2.2/32"]
         cluster.restart()

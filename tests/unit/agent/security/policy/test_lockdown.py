@@ -106,7 +106,7 @@ async def test_pending_host_version_that_does_not_fit_holds_back_no_pod():
     async with running(*agent.loops):
         rows = {SubjectKey(version, key): entry for key, entry in many(20).items()}
         agent.table.commit(rows, (), sequence=5, shard=str(version))
-        await agent.reconciler.wait_for_host(5)
+        await agent.reconciler.wait_revision(5)
         assert version in agent.reconciler.refused
         api = Setting(agent.reconciler)
         api.ipcache.peers = AsyncMock()
