@@ -78,7 +78,9 @@ class Beacon(Row, frozen=True):
     heads: dict[str, int] | None = {}
     """Shard -> sequence of its latest change."""
     start: str = ""
-    """With ``sequence``, a :class:`~.recovery.Checkpoint`; empty if the table is not from etcd."""
+    """With ``changed``, a :class:`~.recovery.Checkpoint`; empty if the table is not from etcd."""
+    changed: int = 0
+    """Revision of the last change that the publisher has seen in etcd."""
 
 
 class SnapshotRequest(Row, frozen=True):

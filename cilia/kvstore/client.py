@@ -16,12 +16,12 @@ from cilia.contracts.replicas import KvstoreMember
 from cilia.errors import Unavailable
 from cilia.kvstore.channel import Channel, RemoteEtcd
 from cilia.kvstore.config import EtcdConfig
-from cilia.kvstore.errors import TOO_LARGE, Compacted, KvstoreRefused, LeaseNotFound, NotAuthorised
+from cilia.kvstore.errors import TOO_LARGE, Compacted, KvstoreRefused, LeaseNotFound, NotAuthorised, OutOfSpace
 from cilia.kvstore.group_commit import GroupCommit
 from cilia.kvstore.history import Restored
 from cilia.kvstore.limits import Limits
 from cilia.kvstore.members import query_members
-from cilia.kvstore.operations import Op, Record, Txn, TxnResult, delete, delete_prefix, prefix_end, put
+from cilia.kvstore.operations import Op, Record, Txn, TxnResult, absent, delete, delete_prefix, prefix_end, put
 from cilia.kvstore.schema import message
 from cilia.kvstore.watch import Batch, watch, watch_once
 from cilia.kvstore.window import RangeWindow
@@ -48,6 +48,7 @@ class Etcd:
         self.is_relaxed: Callable[[], bool] = lambda: False
         """Returns True while idle watches need only rare probes
         (:mod:`cilia.concurrency.lease_timing`)."""
+        self._first_write: Txn | None = None
 
     @property
     def _base(self) -> int:
@@ -145,12 +146,27 @@ class Etcd:
             TransactionTooLarge: The transaction exceeds etcd's limits, and was not executed.
             LeaseNotFound: The transaction writes a key with an expired lease.
         """
+        await self._try_first_write()
         base = self._base
         return (
             (await self._group.commit(txn.without_offset(base))).with_offset(base)
             if base
             else await self._group.commit(txn)
         )
+
+    async def put_first(self, key: str, value: bytes) -> None:
+        """Create a key before this client writes any other.
+
+        If etcd is full, this returns at once, and each later transaction tries again.
+        """
+        self._first_write = Txn((absent(key),), (put(key, value),))
+        await self._try_first_write()
+
+    async def _try_first_write(self) -> None:
+        if self._first_write is not None:
+            with suppress(OutOfSpace):
+                await self._group.commit(self._first_write)
+                self._first_write = None
 
     async def put(self, key: str, value: bytes, lease: int = 0) -> int:
         """Write a key; returns the revision."""

@@ -5,7 +5,6 @@ to withhold snapshots until the recovery is complete (docs/internals/recovery.md
 """
 
 import logging
-from contextlib import suppress
 from typing import Final
 
 from nats.aio.msg import Msg
@@ -15,8 +14,9 @@ from cilia.contracts.ids import history_of
 from cilia.contracts.keys import Keys
 from cilia.contracts.recovery import CHECKPOINT_HEADER, Checkpoint
 from cilia.errors import Unavailable
-from cilia.kvstore import Changes, Etcd, OutOfSpace, Reset, Restored, Txn, unchanged_prefix
-from cilia.replica.marks import MAX_STARTS, Marks, Step, put_mark, start_id
+from cilia.kvstore import Changes, Etcd, Reset, Restored, Txn, unchanged_prefix
+from cilia.replica.checkpoints import ChangeLookup, is_change
+from cilia.replica.marks import MAX_STARTS, Marks, Step, mark_key, put_mark, start_id
 
 log = logging.getLogger(__name__)
 
@@ -42,7 +42,10 @@ class Barrier:
         self._etcd, self._keys, self._service = etcd, keys, service
         self.marks = self._received = Marks(keys)
         self.changed = Broadcast()
-        self._revision = 0
+        self._revision = self._last_change = 0
+        self._lookup = ChangeLookup(etcd, keys)
+        self._awaited_start = ""
+        """The key of this replica's start, until the marks contain it."""
 
     def receive(self, step: Reset | Changes) -> None:
         """Note the marks in a step of etcd, before the replica applies the step.
@@ -57,7 +60,17 @@ class Barrier:
             marks = Marks(self._keys, filter(None, (marks.records | news).values()))
         if self._received.records and not marks.records:
             raise Restored(self._revision, "its keys have been deleted")
+        if marks is not self._received:
+            self._lookup.forget()
+        if self._awaited_start in marks.records:
+            self._awaited_start = ""
         self._received, self._revision = marks, step.revision
+        self._last_change = self._last_change_after(step)
+
+    def _last_change_after(self, step: Reset | Changes) -> int:
+        if isinstance(step, Reset):
+            return max((each.mod_revision for each in self._received.records.values()), default=0)
+        return next((each.revision for each in reversed(step.events) if is_change(self._keys, each)), self._last_change)
 
     def apply(self) -> None:
         """Let the received marks take effect, after the replica has applied their step."""
@@ -96,11 +109,18 @@ class Barrier:
         """Return the start that belongs into the checkpoint of a revision."""
         return self._received.start_before(revision)
 
+    def checkpoint(self) -> Checkpoint:
+        """Return the checkpoint of the last change that this replica has received."""
+        return Checkpoint(self._last_change, self.start_before(self._last_change))
+
     async def record_start(self) -> None:
-        """Record that this replica starts. This must precede its other writes."""
-        with suppress(OutOfSpace):  # the replica can still serve reads
-            await self.mark(0, Step.STARTED, start_id(self._service))
-            await self.delete_old_starts()
+        """Record that this replica starts, before its other writes.
+
+        If etcd is full, the replica serves reads, and the mark is written when there is space.
+        """
+        self._awaited_start = mark_key(self._keys, self._service, Step.STARTED, start_id(self._service))
+        await self._etcd.put_first(self._awaited_start, b"0")
+        await self.delete_old_starts()
 
     async def delete_old_starts(self) -> None:
         """Keep only this component's latest starts. A recovery counts as a start."""
@@ -130,15 +150,23 @@ class Barrier:
             Unavailable: The request must not be served from this replica's current state.
         """
         checkpoint = Checkpoint.parse((request.headers or {}).get(CHECKPOINT_HEADER, ""))
-        if self._received.has_checkpoint(checkpoint, self._revision):
+        if await self._has_checkpoint(checkpoint, self._received, self._revision):
             return
         keys = self._keys
         records, now = await self._etcd.range(keys.histories)
         marks = Marks(keys, records)
         if not marks.history == history_of(now) == self._received.history:
             raise Recovering
-        if not marks.has_checkpoint(checkpoint, now):
+        if not await self._has_checkpoint(checkpoint, marks, now):
             held = put_mark(keys, self._service, history_of(checkpoint.revision) + 1, Step.HELD)
             if (await self._etcd.txn(Txn((unchanged_prefix(keys.histories, now),), (held,)))).succeeded:
                 log.error("etcd has lost revision %d, which %s has seen", checkpoint.revision, request.reply)
             raise Recovering
+
+    async def _has_checkpoint(self, checkpoint: Checkpoint, marks: Marks, now: int) -> bool:
+        if not marks.has_checkpoint(checkpoint, now):
+            return False
+        if not checkpoint.revision or history_of(checkpoint.revision) != marks.history:
+            return True
+        is_since_own_start = not self._awaited_start and checkpoint.start == marks.start_before(now)
+        return is_since_own_start or not await self._lookup.is_lost(checkpoint)

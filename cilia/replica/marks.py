@@ -62,9 +62,14 @@ def start_id(service: str) -> str:
     return f"{service}-{secrets.token_hex(6)}"
 
 
+def mark_key(keys: Keys, service: str, step: Step, name: str = "") -> str:
+    """Return the etcd key of a mark."""
+    return f"{keys.history(service)}/{step}{name and '/'}{name}"
+
+
 def put_mark(keys: Keys, service: str, history: int, step: Step, name: str = "") -> Op:
     """Return the operation that writes a mark."""
-    return put(f"{keys.history(service)}/{step}{name and '/'}{name}", str(history).encode())
+    return put(mark_key(keys, service, step, name), str(history).encode())
 
 
 class Marks:

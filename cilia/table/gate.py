@@ -4,6 +4,8 @@ from typing import Protocol
 
 from nats.aio.msg import Msg
 
+from cilia.contracts.recovery import Checkpoint
+
 
 class Gate(Protocol):
     """Decides which snapshot requests a replica serves."""
@@ -17,5 +19,5 @@ class Gate(Protocol):
     async def wait_for(self) -> None:
         """Wait until no request is withheld."""
 
-    def start_before(self, revision: int) -> str:
-        """Return the start that belongs into the checkpoint of a revision."""
+    def checkpoint(self) -> Checkpoint:
+        """Return the checkpoint for a beacon."""

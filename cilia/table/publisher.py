@@ -234,7 +234,8 @@ class TablePublisher(Generic[K, V]):
         if beacon is None:
             return
         if gate := self._snapshots.gate:
-            beacon = replace(beacon, start=gate.start_before(beacon.sequence))
+            changed, start = gate.checkpoint()
+            beacon = replace(beacon, start=start, changed=changed)
         payload = encode(beacon)
         try:
             await self._bus.publish(self._bus.subjects.beacon(self._table), payload)

@@ -286,7 +286,7 @@ class TableSubscriber(Generic[K, V]):
     def _on_beacon(self, message: Msg) -> None:
         beacon = self._decode_beacon(message.data)
         if beacon.start and self._bus.on_checkpoint:
-            self._bus.on_checkpoint(Checkpoint(beacon.sequence, beacon.start))
+            self._bus.on_checkpoint(Checkpoint(beacon.changed, beacon.start))
         self._awaits_beacon = False
         dropped = self.counters.dropped + self._bus.counters.slow_consumer_drops
         if dropped != self._dropped:

@@ -78,6 +78,35 @@ FINDINGS = {
         20 apply p1 a<b
         21 within 30
     """,
+    "a restore is noticed by components that start while etcd is full": """
+        0 pod node1 w1 a
+        0 pod node2 w2 b
+        3 backup
+        4 pod node2 w3 c
+        5 gone w1
+        7 fill
+        9 restore offline
+        14 clear
+        15 within 40
+    """,
+    "a restore is noticed after expired leases have taken etcd past the lost revision": """
+        0 pod node1 w1 a
+        0 pod node2 w2 b
+        13 backup
+        14 pod node2 w3 c
+        17 kill identity-1
+        17 kill identity-2
+        17 kill ipam-1
+        17 kill ipam-2
+        17 kill policy-1
+        17 kill policy-2
+        17 kill operator-1
+        17 kill operator-2
+        17 kill recorder-1
+        17 kill recorder-2
+        18 restore
+        40 steady
+    """,
     "an identity that comes after the relabelling was given up is the pod's all the same": """
         0 pod node2 w4 b
         2 disk 1.85

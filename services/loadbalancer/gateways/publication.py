@@ -10,6 +10,7 @@ from cilia.bus import Bus
 from cilia.concurrency.notify import Broadcast, Signal
 from cilia.contracts.gateways import GATEWAY_STATUS, GATEWAY_WORKLOADS, GATEWAYS, gateway_shard
 from cilia.contracts.principals import Role
+from cilia.contracts.recovery import Checkpoint
 from cilia.contracts.tables import Table
 from cilia.gateway import inputs
 from cilia.kvstore import Changes, Reset
@@ -41,8 +42,8 @@ class _RecoveryGate:
     async def wait_for(self) -> None:
         await self._barrier.wait_for()
 
-    def start_before(self, revision: int) -> str:
-        return self._barrier.start_before(revision)
+    def checkpoint(self) -> Checkpoint:
+        return self._barrier.checkpoint()
 
 
 class _QuietPublisher(TablePublisher[K, V]):
