@@ -21,11 +21,13 @@ from services.kubernetes.manager.objects import (
     CILIA_SELECTOR,
     COMPONENT_LABEL,
     DEPLOYMENTS,
+    REPLICA_SETS,
     RESCUE_COMPONENT,
     SERVER_DEPLOYMENT,
     Deployment,
     Node,
     Pod,
+    ReplicaSet,
 )
 from services.kubernetes.manager.record import RecordStore
 
@@ -81,6 +83,7 @@ class Inventory:
     def __init__(self, context: Context) -> None:
         self.nodes = Reflector(context.client, NODES, msgspec.json.Decoder(Node).decode)
         self.deployments = context.reflect(DEPLOYMENTS, Deployment, CILIA_SELECTOR)
+        self.replica_sets = context.reflect(REPLICA_SETS, ReplicaSet, CILIA_SELECTOR)
         self._server_key = context.key(SERVER_DEPLOYMENT)
 
     @property

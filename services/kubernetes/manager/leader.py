@@ -11,6 +11,7 @@ from services.kubernetes.manager.context import Context, Inventory, reconcile
 from services.kubernetes.manager.lease import RENEW_SECONDS, Lease
 from services.kubernetes.manager.members import Members
 from services.kubernetes.manager.refresh import Refresher
+from services.kubernetes.manager.rollouts import resume_rollouts
 from services.kubernetes.manager.scaling import scale_deployments
 
 log = logging.getLogger(__name__)
@@ -46,12 +47,14 @@ async def _lead(context: Context, lease: Lease) -> None:
         "lease": hold_lease,
         "nodes": nodes.run,
         "deployments": deployments.run,
+        "replica sets": inventory.replica_sets.run,
         "members": Members(context, inventory, ended.set).run,
     }
     for purpose, step, watches in (
         ("prepare etcd or save its state", contents.prepare_and_save, (record,)),
         ("update etcd's users", contents.maintain, (record,)),
         ("scale the Deployments", partial(scale_deployments, context, inventory), (pods, nodes, deployments)),
+        ("resume rollouts", partial(resume_rollouts, context, inventory), (deployments, inventory.replica_sets)),
         ("announce the servers to components", refresher.refresh_components, (record, pods)),
         ("announce the servers to agents", refresher.refresh_agents, (record,)),
     ):

@@ -1,4 +1,4 @@
-"""The fields of Pods, Nodes and Deployments that the manager reads. No I/O."""
+"""The fields of Pods, Nodes, Deployments and ReplicaSets that the manager reads. No I/O."""
 
 from collections.abc import Mapping
 from datetime import datetime
@@ -10,6 +10,7 @@ from services.kubernetes.api.objects import Part
 from services.kubernetes.api.resources import Resource
 
 DEPLOYMENTS: Final = Resource("apps/v1", "Deployment", "deployments")
+REPLICA_SETS: Final = Resource("apps/v1", "ReplicaSet", "replicasets")
 SERVER_DEPLOYMENT: Final = "cilia-server"
 CILIA_SELECTOR: Final = "app.kubernetes.io/name=cilia"
 COMPONENT_LABEL: Final = "app.kubernetes.io/component"
@@ -209,3 +210,14 @@ class Deployment(Part, frozen=True):
         """Number of replicas if there are enough nodes; 0 if the manager does not scale it."""
         text = self.metadata.annotations.get(MAX_REPLICAS_ANNOTATION, "")
         return int(text) if text.isdecimal() else 0
+
+
+class _ReplicaSetSpec(Part, frozen=True):
+    replicas: int = 1
+
+
+class ReplicaSet(Part, frozen=True):
+    """One revision of a Deployment."""
+
+    metadata: _AnnotatedMetadata
+    spec: _ReplicaSetSpec

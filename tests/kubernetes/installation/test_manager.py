@@ -13,6 +13,7 @@ from cilia.contracts.servers import SERVERS_CONFIG_MAP, SERVERS_FILE, Servers
 from cilia.errors import Unavailable
 from cilia.kvstore import EtcdConfig, connect_kvstore
 from laboratory.programs.servers import free_port
+from services.kubernetes.manager.rollouts import DESIRED_REPLICAS
 from tests.kubernetes.installation.chart import render
 from tests.kubernetes.installation.pods import Host
 
@@ -122,6 +123,15 @@ async def test_manager_rescues_adopts_and_rebuilds_etcd_with_exactly_its_rbac_ve
     with pytest.raises(Unavailable):
         async with installation.connect(third, adopted, seconds=0):
             pass
+
+    spec = json.loads(installation.kubectl("get", "deployment/cilia-server", "-o", "json"))["spec"]
+    metadata = {"name": "stalled", "namespace": NAMESPACE, "annotations": {DESIRED_REPLICAS: "9"}}
+    metadata["labels"] = spec["template"]["metadata"]["labels"]
+    spec = {key: spec[key] for key in ("replicas", "selector", "template")}
+    installation.apiserver.apply({"apiVersion": "apps/v1", "kind": "ReplicaSet", "metadata": metadata, "spec": spec})
+    path = DESIRED_REPLICAS.replace(".", r"\.")
+    corrected = f"--for=jsonpath={{.metadata.annotations.{path}}}={spec['replicas']}"
+    installation.kubectl("wait", corrected, "replicaset/stalled", "--timeout=120s")
 
     events = [each for each in installation.apiserver.audit() if each["user"]["username"].endswith(":cilia-issuer")]
     assert not [each["requestURI"] for each in events if each.get("responseStatus", {}).get("code") == 403]

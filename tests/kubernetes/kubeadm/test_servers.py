@@ -5,6 +5,7 @@ from collections.abc import Iterator
 import pytest
 
 from laboratory.kubernetes.node import Node
+from services.kubernetes.manager.rollouts import DESIRED_REPLICAS
 from tests.kubernetes.images import load_images
 from tests.kubernetes.kubeadm.site import Site, poll
 from tests.kubernetes.scenarios.installation import COMPONENT
@@ -54,9 +55,12 @@ def test_etcd_moves_with_its_data_to_the_nodes_that_an_upgrade_names(site: Site,
 
 @pytest.mark.usefixtures("members")
 def test_upgrade_replaces_all_pods_without_a_rebuild(site: Site) -> None:
+    """It begins in the state in which Kubernetes stalls a Deployment that shrank in a rollout."""
+    name = site.pods("control-plane")[0]["metadata"]["ownerReferences"][0]["name"]
+    site.kubectl("annotate", "--overwrite", "replicaset", name, f"{DESIRED_REPLICAS}=3")
     load_images(site.cluster, "next")
     site.cluster.cilia("upgrade", "--wait", "--set=images.cilia=cilia:next")
-    pods = (*site.pods("server"), *site.pods("agent"))
+    pods = (*site.pods("server"), *site.pods("control-plane"), *site.pods("agent"))
     assert {each["spec"]["containers"][0]["image"] for each in pods} == {"cilia:next"}
 
 

@@ -13,6 +13,8 @@ rules:
   - {apiGroups: [""], resources: [pods], verbs: [list, watch, patch, create, delete]}
   - {apiGroups: [apps], resources: [deployments], verbs: [list, watch]}
   - {apiGroups: [apps], resources: [deployments], resourceNames: [cilia-server], verbs: [get]}
+  # It corrects an annotation with which Kubernetes would never finish a rollout.
+  - {apiGroups: [apps], resources: [replicasets], verbs: [list, watch, patch]}
   - apiGroups: [apps]
     resources: [deployments/scale]
     verbs: [patch]
