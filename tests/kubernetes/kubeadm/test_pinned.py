@@ -6,7 +6,7 @@ import pytest
 
 from laboratory.wait import block_until
 from tests.kubernetes.kubeadm.application import Application
-from tests.kubernetes.kubeadm.site import Site
+from tests.kubernetes.kubeadm.site import Site, poll
 
 pytestmark = pytest.mark.timeout(2400)
 
@@ -47,7 +47,7 @@ def test_move_to_automatic_placement_and_back_loses_no_data_and_no_packet(site: 
             application.probe(node.name)
         site.cluster.cilia("upgrade", "--control-plane=auto", "--wait")
         site.wait_for_members(3)
-        assert not site.pods("etcd") + site.pods("nats") + site.pods("dns")
+        poll(lambda: not site.pods("etcd") + site.pods("nats") + site.pods("dns"))
         application.check_history()
         application.probe("node1")
         site.cluster.cilia("backup", "--file", str(tmp_path / "backup"))
