@@ -27,6 +27,7 @@ MODULES: Final = (
     *("tcp_diag", "udp_diag"),  # destroying sockets
     *("wireguard", "xfrm_user"),  # encryption, and IPsec policies on egress gateways
     *("crc32c_generic", "nft_chain_nat", "nft_nat", "nft_redir"),  # NAT
+    *("nft_compat", "xt_comment"),  # the iptables rules that Cilium leaves behind
 )
 BUSYBOX: Final = Path("/bin/busybox")
 
