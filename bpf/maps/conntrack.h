@@ -62,7 +62,8 @@ struct ct_side {
 	__u8 is_queued : 1;   /* next hop */
 	__u8 kind : 7;        /* next hop */
 	__u32 acknowledged;   /* TCP: latest acknowledgement number */
-	__u32 fin;            /* TCP: sequence number of the latest FIN */
+	/* TCP: sequence number of the latest FIN. UDP to a service: see lib/lb/reused_port.h. */
+	__u32 fin;
 };
 
 /* Bits of ct_entry.state. */

@@ -24,6 +24,7 @@
 #include "lib/lb/frontend.h"
 #include "lib/lb/pair.h"
 #include "lib/lb/redirect.h"
+#include "lib/lb/reused_port.h"
 #include "lib/lb/service_entry.h"
 #include "lib/lb/translate.h"
 #include "lib/lookup/locate.h"
@@ -213,6 +214,9 @@ __noinline enum stage stage_service(struct __sk_buff *ctx, struct pipeline *stat
 		keeps_backend = lb->displaced || lb->is_valid ||
 				(is_served && keeps_flows(&lb->selection.backend));
 		use = resume_flow(packet, lb, &state->ct, keeps_backend);
+		if (packet->protocol == IPPROTO_UDP && use == KEY_OWN && !lb->displaced &&
+		    needs_new_backend(ctx, packet, &state->ct.key, &lb->selection.backend))
+			keeps_backend = false;
 		if (keeps_backend && use != KEY_TAKEN)
 			return dnat_to_selected(ctx, state, use);
 		if (!may_open_flow(packet))
@@ -225,8 +229,10 @@ __noinline enum stage stage_service(struct __sk_buff *ctx, struct pipeline *stat
 
 __noinline enum stage stage_service_entry(struct __sk_buff *ctx, struct pipeline *state)
 {
-	barrier_var(ctx); /* clang 19 does not pass an unused argument, but the verifier needs it */
-	if (state)
-		update_service_entry(&state->packet, &state->lb, &state->ct.key, &state->new_entry);
+	if (!state)
+		return STAGE_DONE;
+	if (state->packet.protocol == IPPROTO_UDP)
+		record_socket(ctx, &state->packet, &state->ct.key);
+	update_service_entry(&state->packet, &state->lb, &state->ct.key, &state->new_entry);
 	return STAGE_DONE;
 }

@@ -6,7 +6,7 @@ from itertools import product
 import pytest
 
 from cilia.contracts.loadbalancer import DeleteServices, ServicesChanged
-from laboratory.balancing.clients import REFUSED, SILENT, ask, outcome
+from laboratory.balancing.clients import DISTINCT_PORTS, REFUSED, SILENT, ask, outcome
 from laboratory.balancing.manifests import EXTERNAL_IPS, endpoint_slices
 from laboratory.balancing.site import Site
 from laboratory.policies import Policies
@@ -56,6 +56,24 @@ def test_terminating_backend_keeps_flows_and_gets_new_flows_only_as_fallback(sit
             have(of_old, of_other)
             expect(ways, wanted)
             assert {flow.ask().backend for flow in flows} == {old.name}
+
+
+def test_new_udp_socket_with_a_used_port_avoids_the_terminating_backend(site: Site) -> None:
+    row, (other, old, _) = site.expose(selector=None), site.web
+    ways = ways_of([site.client], [each for each in site.targets(row, Kind.CLUSTER_IP) if each.protocol == "udp"])
+    ports = [next(DISTINCT_PORTS) for _ in ways]
+
+    def backends() -> set[str]:
+        return {ask(*way, source_port=port).backend for way, port in zip(ways, ports, strict=True)}
+
+    site.services.apply(*endpoint_slices("web", {address: {} for address in old.addresses}))
+    assert backends() == {old.name}
+    with open_flows(ways) as flows:
+        assert {flow.ask().backend for flow in flows} == {old.name}
+        conditions = dict.fromkeys(old.addresses, TERMINATING) | {address: {} for address in other.addresses}
+        site.services.apply(*endpoint_slices("web", conditions))
+        assert backends() == {other.name}
+        assert {flow.ask().backend for flow in flows} == {old.name}
 
 
 def test_restarted_agent_prunes_service_state_only_after_full_sync(site: Site) -> None:
