@@ -18,6 +18,8 @@ from services.agent.lb.balancer.frontends import Kind
 from tests.cluster.balancing.flows import frames_of
 
 IP_MTU_DISCOVER, IP_MTU, IPV6_MTU = 10, 14, 24
+UDP_LENGTH = (8 + 1).to_bytes(2)
+"""The length field of a request of one byte, which follows the destination port."""
 POLICY = """
 apiVersion: cilium.io/v2
 kind: CiliumNetworkPolicy
@@ -100,9 +102,13 @@ def test_path_mtu_discovery_works_for_service_download(site: Site, way: str) -> 
 def test_packet_to_unused_load_balancer_port_does_not_loop(site: Site) -> None:
     for target in site.targets(site.expose(), Kind.LOAD_BALANCER)[1::2]:
         assert ask(site.world, target)
+        unused = target._replace(port=81)
         with frames_of(site.node.network, "eth0") as frames:
-            assert outcome(site.world, target._replace(port=81), seconds=SILENCE_SECONDS) == SILENT
-        assert sum(ip_address(target.address).packed in frame for frame in frames) == 1
+            assert outcome(site.world, unused, seconds=SILENCE_SECONDS) == SILENT
+        # The port sets the datagram apart from late segments of earlier connections to the address.
+        marks = ip_address(unused.address).packed, unused.port.to_bytes(2) + UDP_LENGTH
+        copies = [frame.hex() for frame in frames if all(mark in frame for mark in marks)]
+        assert len(copies) == 1, copies
 
 
 def test_connection_with_source_port_equal_to_node_port_gets_replies(site: Site) -> None:

@@ -121,9 +121,12 @@ def test_service_without_backends_rejects_connections_at_ingress_node(site: Site
     policies.apply(DENY_INGRESS)
     row = site.expose(selector={"app": "late"})
     frontends = [ip_address(each).packed for each in row.cluster_ips + row.balancer_ips]
+    world = [ip_address(each).packed for each in site.world.addresses]
     for client in (site.client, site.node, site.world):
         with frames_of(site.node.network, "eth0") as frames:
             expect([way for way in site.ways(row) if way.client is client], REFUSED)
+        if client is not site.world:  # its connections of an earlier test may still send late segments
+            frames = [frame for frame in frames if not any(address in frame for address in world)]
         assert any(address in frame for address, frame in product(frontends, frames)) == (client is site.world)
     late = site.add_backend("node2", "late", "late")
     block_until(lambda: outcome(*site.ways(row)[0]) == late.name)
