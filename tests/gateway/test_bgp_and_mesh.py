@@ -52,7 +52,7 @@ def test_gateway_announced_by_bgp_reaches_a_remote_backend_whose_policy_names_it
         apply(there, WEB, admit(here, "cilium-gateway-web"))
         pool = address_pool(blocks=[{"cidr": f"{ADDRESS}/32"}])
         apply(here, pool, cluster_config(), peer_config(), advertisement(), WEB, gateway(), route())
-        block_until(lambda: fabric.router.is_installed(ADDRESS))
+        block_until(lambda: fabric.router.next_hops(ADDRESS))
         router = Machine(name="hub", ipv4=str(HUB_ADDRESS), network=here.layout.hub)
         block_until(lambda: status(router, ADDRESS, "/", port=80) == 200)
         apply(there, admit(here, "cilium-gateway-other"))
