@@ -9,12 +9,17 @@ from cilia.localcluster.state import StartedProcess
 
 
 def start_time(pid: int) -> int | None:
-    """Return a process's start time in clock ticks since boot; None if it doesn't run."""
+    """Return a process's start time in clock ticks since boot; None if it doesn't run.
+
+    A process shows as a zombie once its first thread has ended. Its ports and file locks are free
+    only when the other threads have ended too.
+    """
     try:
         fields = Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()
     except (FileNotFoundError, ProcessLookupError):
         return None
-    return None if fields[0] in "ZX" else int(fields[19])
+    state, threads, started = fields[0], int(fields[17]), int(fields[19])
+    return None if state in "ZX" and threads <= 1 else started
 
 
 def is_running(process: StartedProcess) -> bool:

@@ -116,6 +116,20 @@ def test_zombie_process_counts_as_not_running() -> None:
     assert start_time(ended.pid) is None
 
 
+def test_process_counts_as_running_until_its_last_thread_has_ended() -> None:
+    script = (
+        "import ctypes, os, threading;"
+        "threading.Thread(target=lambda: (os.read(0, 1), os._exit(0))).start();"
+        "ctypes.CDLL(None).pthread_exit(0)"
+    )
+    with subprocess.Popen([sys.executable, "-c", script], stdin=subprocess.PIPE) as process:
+        record = started(process.pid)
+        block_until(lambda: ") Z " in Path(f"/proc/{process.pid}/stat").read_text())
+        assert is_running(record)
+        process.stdin.close()
+        block_until(lambda: not is_running(record))
+
+
 def test_proc_stat_parsing_handles_unusual_process_name(tmp_path: Path) -> None:
     script = tmp_path / "a) R 1 2"
     script.write_text("#!/bin/sh\nsleep 60\n")
