@@ -175,7 +175,7 @@ class OwnersChanged(Message, frozen=True):
 
     owners: tuple[tuple[str, int], ...]
     ages: dict[str, float] = {}
-    """Address -> seconds since its pod got it, if known and the caller knew another owner."""
+    """Address -> seconds for which its pod has had it at least, if the caller knew another."""
 
 
 class WithdrawEndpoint(NodeMessage, frozen=True):

@@ -50,7 +50,7 @@ class AddressHistory:
         self.began = SplitDict[str, float]()
         self._previous: dict[str, list[_PastAssignment]] = {}
         self._expiry: deque[tuple[str, _PastAssignment]] = deque()
-        self._is_loading = True
+        self._loaded_at: float | None = None
         self.invalidate_all()
 
     def invalidate_all(self) -> None:
@@ -61,7 +61,7 @@ class AddressHistory:
 
     def record_change(self, address: str, before: Endpoint | None, after: Endpoint | None) -> None:
         """Record a change of the row that has an address."""
-        if before == after or (self._is_loading and before is None and address not in self._previous):
+        if before == after or (self._loaded_at is None and before is None and address not in self._previous):
             return
         if before and len(self._changed) < MAX_CHANGED:
             self._changed.add(address)
@@ -76,12 +76,19 @@ class AddressHistory:
     def take(self) -> PodsChanged | None:
         """Return the changes since the previous call, if there are any."""
         changes = PodsChanged(tuple(self._reused | self._changed), self._everything)
-        self._reused, self._changed, self._everything, self._is_loading = set(), set(), False, False
+        self._reused, self._changed, self._everything = set(), set(), False
+        if self._loaded_at is None:
+            self._loaded_at = self._clock()
         return changes if changes.addresses or changes.everything else None
 
     def age(self, address: str) -> float | None:
         """Return the seconds since the current pod got an address, if they are known."""
         return self._age(self.began.get(address))
+
+    def minimum_age(self, address: str) -> float | None:
+        """Like :meth:`age`, but a pod that was loaded counts from the end of the loading."""
+        began = self.began.get(address)
+        return self._age(self._loaded_at if began is None else began)
 
     def previous(self, address: str) -> Iterator[PreviousPod]:
         """Yield the pods that recently had an address, oldest first."""

@@ -56,7 +56,7 @@ from cilia.contracts.names import (
 )
 from cilia.contracts.node_addresses import Criterion
 from cilia.contracts.pod_names import MAX_NAMES, NAME_IN_WORDS, find_membership_problem, is_dns_name
-from cilia.contracts.tables import Endpoint
+from cilia.contracts.tables import NOBODY, Endpoint
 from cilia.errors import Unavailable
 from cilia.kvstore import Etcd, Op, Txn, put
 from cilia.label_filter import LabelFilter
@@ -192,7 +192,8 @@ class Requests:
         if self.sequence() < request.at_least:
             raise Unavailable("identity", f"this replica has not reached etcd revision {request.at_least} yet")
         changed, believed = tuple(self.cache.endpoints.changed_owners(request.owners)), dict(request.owners)
-        ages = ((address, self.cache.history.age(address)) for address, _ in changed if believed[address])
+        reused = (address for address, owner in changed if believed[address] and owner != NOBODY)
+        ages = ((address, self.cache.history.minimum_age(address)) for address in reused)
         return OwnersChanged(changed, {address: round(age, 4) for address, age in ages if age is not None})
 
     async def prefixes(self, request: AllocatePrefixes) -> Revised:

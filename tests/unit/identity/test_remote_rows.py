@@ -2,6 +2,7 @@
 responses.
 """
 
+import asyncio
 from typing import Any
 
 import msgspec
@@ -14,6 +15,7 @@ from cilia.contracts.ids import EndpointId, Identity, NodeName, Revision
 from cilia.contracts.labels import CLUSTER
 from cilia.contracts.tables import Endpoint, EndpointKey, IdentityRow, PodAddresses, PodKey, owner_number
 from cilia.errors import Refused
+from services.identity.address_history import AddressHistory
 from services.identity.cache import IdentityCache
 from services.identity.restore_rows import rows_to_restore
 from tests.fakes.clock import in_fake_time
@@ -89,6 +91,21 @@ async def test_agent_learns_a_pods_age_only_if_it_knew_another_owner_of_the_ip()
     with_remote(requests.cache)
     changed = await requests.check_owners(CheckOwners(((REMOTE.ipv4, 0), (REMOTE.ipv6, 5)), Revision(0)))
     assert (len(changed.owners), [*changed.ages]) == (2, [REMOTE.ipv6])
+
+
+@in_fake_time
+async def test_pod_that_got_its_ip_before_a_reload_is_as_old_as_the_reload() -> None:
+    """Without an age, the agent would end all flows to the pod, even those of the last second."""
+    requests, *_ = await service()
+    requests.cache.history = AddressHistory(asyncio.get_running_loop().time)
+    requests.cache.clear()
+    with_remote(requests.cache)
+    request = CheckOwners(((REMOTE.ipv6, 5), ("10.99.0.1", 6)), Revision(0))
+    await asyncio.sleep(5)
+    assert (await requests.check_owners(request)).ages == {}
+    requests.cache.history.take()
+    await asyncio.sleep(20)
+    assert (await requests.check_owners(request)).ages == {REMOTE.ipv6: 20}
 
 
 @given(st.lists(st.tuples(st.sampled_from((LOCAL, REMOTE)), st.booleans()), max_size=8))
