@@ -124,6 +124,14 @@ updateStrategy: {type: RollingUpdate, rollingUpdate: {{ $given.rollingUpdate | d
 {{- end }}
 {{- end }}
 
+{{/*
+Makes a container ready once it has run for 3 s, so that a rollout stops at an image that crashes.
+minReadySeconds is no substitute: with maxSurge, Kubernetes can lose that timer and never continue.
+*/}}
+{{- define "cilia.settlingProbe" -}}
+startupProbe: {exec: {command: [sh, -c, ":"]}, initialDelaySeconds: 3, periodSeconds: 1, timeoutSeconds: 10, failureThreshold: 120}
+{{- end }}
+
 {{/* Security context of the agent; docs/operations/security.md explains it. DAC_OVERRIDE is for CNI directories that root does not own. */}}
 {{- define "cilia.agentContext" -}}
 {{ include "cilia.confined" (list "BPF" "DAC_OVERRIDE" "NET_ADMIN" "NET_BIND_SERVICE" "NET_RAW" "PERFMON" "SYS_ADMIN") }}

@@ -14,6 +14,7 @@
   command: [sh, -c, "command -v cilia-dns-on-demand >/dev/null && exec cilia-dns-on-demand; exec sleep infinity"]
   {{- $log := pick (.Values.settings | default dict) "log.level" "log.format" "log_level" "log_format" }}
   env: {{- include "cilia.environment" (list $log) | nindent 4 }}
+  {{- include "cilia.settlingProbe" . | nindent 2 }}
   resources: {{ toJson (((.Values.dns).proxy).resources | default dict) }}
   securityContext:
     {{- include "cilia.confined" (list "BPF" "NET_ADMIN" "NET_BIND_SERVICE" "NET_RAW" "SYS_ADMIN") | nindent 4 }}

@@ -9,7 +9,6 @@ spec:
   selector:
     matchLabels: {{- include "cilia.selector" "dns" | nindent 6 }}
   updateStrategy: {type: RollingUpdate, rollingUpdate: {maxUnavailable: {{ toJson .Values.agent.maxUnavailable }}}}
-  minReadySeconds: 3
   template:
     metadata: {{- include "cilia.podMetadata" (list . "dns" dict) | nindent 6 }}
     spec:

@@ -11,7 +11,6 @@ spec:
   # The new pod starts first, and drains the old pod's Envoy. It needs hostPID to see that process.
   {{- $surge := dict "maxUnavailable" 0 "maxSurge" .Values.agent.maxUnavailable }}
   {{- include "cilia.updateStrategy" (list (.Values.envoy).updateStrategy $surge) | nindent 2 }}
-  minReadySeconds: 3
   template:
     metadata: {{- include "cilia.podMetadata" (list . "proxy" dict) | nindent 6 }}
     spec:
@@ -25,6 +24,7 @@ spec:
           command: [sh, -c, "command -v cilia-proxy-on-demand >/dev/null && exec env HANDOVER_SECONDS=15 cilia-proxy-on-demand; exec sleep infinity"]
           {{- $log := pick (.Values.settings | default dict) "log.level" "log.format" "log_level" "log_format" }}
           env: {{- include "cilia.environment" (list $log) | nindent 12 }}
+          {{- include "cilia.settlingProbe" . | nindent 10 }}
           resources: {{ toJson ((.Values.envoy).resources | default dict) }}
           securityContext:
             {{- include "cilia.confined" (list "BPF" "KILL" "NET_ADMIN" "NET_RAW" "SETGID" "SETUID" "SYS_ADMIN" "SYS_PTRACE") | nindent 12 }}
