@@ -84,7 +84,7 @@ def test_each_component_accepts_all_its_helm_chart_settings(apiserver: ApiServer
 
 def test_daemon_set_that_surges_waits_for_probes_instead_of_a_timer(apiserver: ApiServer) -> None:
     """The DaemonSet controller keeps one timer per DaemonSet, and repeats none during a surge."""
-    specs = [each["spec"] for each in render(apiserver, values()) if each["kind"] == "DaemonSet"]
+    specs = [each["spec"] for each in render(apiserver, values()).values() if each["kind"] == "DaemonSet"]
     (surging,) = (each for each in specs if each["updateStrategy"].get("rollingUpdate", {}).get("maxSurge"))
     assert not surging.get("minReadySeconds")
     assert all(each["startupProbe"]["initialDelaySeconds"] for each in surging["template"]["spec"]["containers"])
