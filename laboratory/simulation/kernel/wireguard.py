@@ -49,6 +49,9 @@ class MemoryWireguard:
         """Set a device's UDP port."""
         self.devices[device] = self.devices[device]._replace(port=port)
 
+    def enlarge_buffers(self, device: str) -> None:
+        """Do nothing, because the simulation has no sockets."""
+
     def write_peers(self, device: str, changes: Mapping[str, Peer | None]) -> None:
         """Remove the peers with None, and add or replace the others."""
         peers = {key: peer for key, peer in {**self.devices[device].peers, **changes}.items() if peer}

@@ -130,6 +130,27 @@ def test_wireguard_daemon_start_failure_is_reported(hosts, path, reason):
 
 
 @only_userspace
+def test_wireguard_daemon_drops_no_datagram_of_a_burst_while_it_waits_for_a_cpu(hosts):
+    host = hosts[0]
+    create(host)
+    (daemon,) = find_daemons(host)
+    with host.entered(), RtNetlink() as netlink:
+        netlink.call(*set_up(socket.if_nametoindex(DEVICE)))
+        host.driver.enlarge_buffers(DEVICE)
+    os.kill(daemon, signal.SIGSTOP)
+    try:
+        with hosts[1].entered(), socket.socket(type=socket.SOCK_DGRAM) as sender:
+            for _ in range(2000):
+                sender.sendto(bytes(1400), (host.address, PORT))
+        (row,) = (each.split() for each in Path(f"/proc/{daemon}/net/udp").read_text().splitlines()[1:])
+    finally:
+        os.kill(daemon, signal.SIGCONT)
+    queued_bytes, drops = int(row[4].partition(":")[2], 16), int(row[-1])
+    assert queued_bytes > 1_000_000
+    assert drops == 0
+
+
+@only_userspace
 def test_wireguard_daemon_outlives_its_parent_until_device_is_deleted(hosts):
     host = hosts[0]
     script = f"""

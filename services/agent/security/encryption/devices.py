@@ -66,9 +66,10 @@ class WireguardDevices:
         if needs_key:
             self.driver.generate_key(name)
             log.info("generated a new WireGuard key for %s", name)
-        if device is None or device.port != port:
+        if needs_port := device is None or device.port != port:
             self.driver.set_port(name, port)
-        self._configure_link(slot, port, mtu_bytes)
+        if self._configure_link(slot, port, mtu_bytes) or needs_port:
+            self.driver.enlarge_buffers(name)
         if (device := self.driver.read(name) if needs_key else device) is None:
             raise OSError(f"{name} was deleted while it was being configured")
         self._found[slot] = device
@@ -120,7 +121,8 @@ class WireguardDevices:
         self.states = {other: each for other, each in self.states.items() if other != slot}
         self._handshakes.pop(slot, None)
 
-    def _configure_link(self, slot: int, port: int, mtu_bytes: int) -> None:
+    def _configure_link(self, slot: int, port: int, mtu_bytes: int) -> bool:
+        """Return True if the link had to be changed."""
         name = DEVICES[slot]
         index = ifindex(name)
         loosen_rp_filter(name)  # the route back to a peer leads through an uplink
@@ -129,7 +131,7 @@ class WireguardDevices:
                 netlink.call(*add_address(index, ADDRESSES[slot]))
             link = read_links(netlink).get(index)
             if link and link.is_up and link.mtu_bytes == mtu_bytes:
-                return
+                return False
             netlink.call(*set_mtu(index, mtu_bytes))
             with suppress(OSError):  # without IPv6, or with an MTU that is too small for it
                 netlink.call(*disable_link_local(index))
@@ -139,6 +141,7 @@ class WireguardDevices:
                 netlink.call(*set_up(index))
             except OSError as error:
                 raise OSError(error.errno, f"failed to start {name} on UDP port {port}: {error.strerror}") from error
+        return True
 
 
 def _needs_handshakes(plan: Plan, slot: int) -> bool:

@@ -53,6 +53,10 @@ class Driver(Protocol):
         """Set a device's UDP port."""
         ...
 
+    def enlarge_buffers(self, device: str) -> None:
+        """Let a device queue bursts of packets. Call this after it went up, or changed its port."""
+        ...
+
     def write_peers(self, device: str, changes: Mapping[str, Peer | None]) -> None:
         """Remove the peers with None, and then add or replace the others."""
         ...

@@ -60,6 +60,9 @@ class KernelDriver:
             require_free_port(port)
             _set_device(device, [attribute(messages.DEVICE_LISTEN_PORT, messages.U16.pack(port))])
 
+    def enlarge_buffers(self, device: str) -> None:
+        """Do nothing, because the kernel does not queue packets in a socket."""
+
     def write_peers(self, device: str, changes: Mapping[str, Peer | None]) -> None:
         """Remove the peers with None, and then add or replace the others."""
         with explain_failure("write the peers of", device):

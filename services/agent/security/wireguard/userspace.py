@@ -6,8 +6,10 @@ outlives the agent. It exits when its link or its socket is deleted.
 
 import errno
 import fcntl
+import logging
 import os
 import socket
+import struct
 import subprocess
 import time
 from base64 import b64decode, b64encode
@@ -16,6 +18,7 @@ from contextlib import contextmanager
 from pathlib import Path
 from typing import Final
 
+from services.agent.security.wireguard.buffers import enlarge_udp_buffers
 from services.agent.security.wireguard.driver import Device, Peer
 from services.agent.security.wireguard.host import (
     delete_link,
@@ -25,7 +28,10 @@ from services.agent.security.wireguard.host import (
     require_free_port,
 )
 
+log = logging.getLogger(__name__)
+
 TIMEOUT_SECONDS: Final = 20.0
+_CREDENTIALS: Final = struct.Struct("iII")
 _LAUNCH_SCRIPT: Final = 'mount -n -t tmpfs tmpfs /var/run && ln -s /proc/self/cwd /var/run/wireguard && exec "$@"'
 """wireguard-go always puts its socket into /var/run/wireguard. In a mount namespace of its own,
 this script points that path to the working directory, so that nodes can use equal device names.
@@ -86,6 +92,16 @@ class UserspaceDriver:
             require_free_port(port)
             self._call(device, "set=1", f"listen_port={port}")
 
+    def enlarge_buffers(self, device: str) -> None:
+        """Enlarge the daemon's receive buffers, if this process is permitted to."""
+        with explain_failure("enlarge the buffers of", device):
+            self._wait_for_port(device)
+            daemon = self._find_daemon(device)  # it responds only after it has opened all its sockets
+        try:
+            enlarge_udp_buffers(daemon)
+        except OSError as error:
+            log.warning("failed to enlarge the buffers of wireguard-go, so %s may drop bursts: %s", device, error)
+
     def write_peers(self, device: str, changes: Mapping[str, Peer | None]) -> None:
         """Remove the peers with None, and then add or replace the others."""
         lines = [f"{_peer_line(key)}\nupdate_only=true\nremove=true" for key, peer in changes.items() if peer is None]
@@ -104,10 +120,21 @@ class UserspaceDriver:
             for seconds in (25, 0)
         ]
         with explain_failure("start handshakes on", device):
-            # The daemon learns asynchronously that its link is up, and only then binds its port.
-            port = _parse_device(self._call(device, "get=1")).port
-            _wait(lambda: is_port_bound(port), f"wireguard-go did not open UDP port {port}")
+            self._wait_for_port(device)
             self._call(device, "set=1", *lines)
+
+    def _wait_for_port(self, device: str) -> None:
+        """The daemon learns asynchronously that its link is up, and only then binds its port."""
+        port = _parse_device(self._call(device, "get=1")).port
+        _wait(lambda: is_port_bound(port), f"wireguard-go did not open UDP port {port}")
+
+    def _find_daemon(self, device: str) -> int:
+        """Return the ID of the process that responds on a control socket, or 0."""
+        with self._connect(device) as control:
+            control.setsockopt(socket.SOL_SOCKET, socket.SO_PASSCRED, 1)
+            control.sendall(b"get=1\n\n")
+            _, ancillary, _, _ = control.recvmsg(1, socket.CMSG_SPACE(_CREDENTIALS.size))
+        return next((_CREDENTIALS.unpack(data)[0] for _, _, data in ancillary), 0)
 
     def _start_daemon(self, device: str, lock: int) -> None:
         program = Path(self._program).absolute()
@@ -141,7 +168,8 @@ class UserspaceDriver:
             _wait(lambda: _try_lock(lock.fileno()), "wireguard-go did not exit")
             yield lock.fileno()
 
-    def _call(self, device: str, *lines: str) -> str:
+    @contextmanager
+    def _connect(self, device: str) -> Iterator[socket.socket]:
         with socket.socket(socket.AF_UNIX) as control:
             control.settimeout(TIMEOUT_SECONDS)
             directory = os.open(self._directory, os.O_PATH)  # a socket's path is limited to 107 bytes
@@ -149,6 +177,10 @@ class UserspaceDriver:
                 control.connect(f"/proc/self/fd/{directory}/{device}.sock")
             finally:
                 os.close(directory)
+            yield control
+
+    def _call(self, device: str, *lines: str) -> str:
+        with self._connect(device) as control:
             control.sendall("\n".join((*lines, "\n")).encode())
             response = bytearray()
             while not response.endswith(b"\n\n"):
