@@ -54,6 +54,8 @@ class Sources(Message, frozen=True):
     """None during a recovery, when the list may be incomplete."""
     start: str = ""
     """The latest start in the sender's etcd, by which an agent recognises an unverified list."""
+    history: int = 0
+    """The history that the list is from. A new history may continue with the same start."""
 
 
 class AskRecovery(Message, frozen=True):

@@ -109,6 +109,11 @@ class Barrier:
         """Return the start that belongs into the checkpoint of a revision."""
         return self._received.start_before(revision)
 
+    @property
+    def latest_start(self) -> str:
+        """The latest start in etcd. It is empty until etcd has the start of this replica."""
+        return "" if self._awaited_start else self.start_before(self._revision)
+
     def checkpoint(self) -> Checkpoint:
         """Return the checkpoint of the last change that this replica has received."""
         return Checkpoint(self._last_change, self.start_before(self._last_change))

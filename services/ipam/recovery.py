@@ -109,9 +109,8 @@ class Coordinator:
                     if barrier.marks.has(Step.RELEASED) and not barrier.marks.was_used:
                         await barrier.mark(barrier.marks.history, Step.USED)
                     reported = barrier.marks.sources
-                    fanout = Fanout(
-                        self._bus, recovery.AGENT_RECOVERY_SOURCES, Sources(reported, barrier.start_before(sys.maxsize))
-                    )
+                    listed = Sources(reported, barrier.latest_start, barrier.marks.history)
+                    fanout = Fanout(self._bus, recovery.AGENT_RECOVERY_SOURCES, listed)
                     await fanout.gather(sorted(self._cache.agents), RESPONSE_SECONDS)
                 else:
                     await barrier.changed.wait()

@@ -128,7 +128,9 @@ class RecoverySubsystem(Subsystem):
 
     async def _receive_sources(self, sources: Sources) -> Empty:
         """Take a list from ipam's leader. One that may come from a restored etcd only adds."""
-        kept = () if sources.start == self._bus.checkpoint.start else self._known.sources
+        own = self._bus.checkpoint
+        is_verified = (sources.history, sources.start) == (history_of(own.revision), own.start)
+        kept = () if is_verified else self._known.sources
         self._set_sources(tuple(sorted({*kept, *(sources.names or ())})))
         return Empty()
 

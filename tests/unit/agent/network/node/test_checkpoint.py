@@ -1,4 +1,4 @@
-"""Tests how often an agent saves its checkpoint."""
+"""Tests how often an agent saves its checkpoint, and which lists of sources it trusts."""
 
 import asyncio
 from collections.abc import Callable
@@ -8,7 +8,8 @@ from unittest.mock import MagicMock
 import msgspec
 import pytest
 
-from cilia.contracts.recovery import Checkpoint
+from cilia.contracts.ids import REVISIONS
+from cilia.contracts.recovery import AGENT_RECOVERY, AGENT_RECOVERY_SOURCES, AskRecovery, Checkpoint, Sources
 from services.agent.network.node.recovery import CHECKPOINT_FILE, SOURCES_FILE, RecoverySubsystem
 from tests.fakes.clock import end, in_fake_time
 
@@ -46,3 +47,17 @@ def test_restarted_agent_spreads_its_connections_by_the_saved_number_of_nodes(tm
     node = MagicMock()
     RecoverySubsystem(tmp_path, node, (), {})
     assert node.bus.known_nodes == 3
+
+
+@pytest.mark.parametrize(
+    ("start", "history", "is_replaced"), [("a", 1, True), ("a", 0, False), ("b", 1, False), ("", 1, False)]
+)
+async def test_agent_forgets_a_source_only_for_a_list_from_its_own_history_and_start(
+    start: str, history: int, is_replaced: bool, tmp_path: Path
+) -> None:
+    (tmp_path / SOURCES_FILE).write_bytes(msgspec.json.encode({"sources": ["directory/git"]}))
+    (tmp_path / CHECKPOINT_FILE).write_bytes(msgspec.json.encode(Checkpoint(REVISIONS + 5, "a")))
+    calls = RecoverySubsystem(tmp_path, MagicMock(), (), {}).calls()
+    await calls[AGENT_RECOVERY_SOURCES.name][1](Sources(("kubernetes",), start, history))
+    report = await calls[AGENT_RECOVERY.name][1](AskRecovery(1))
+    assert report.sources == (("kubernetes",) if is_replaced else ("directory/git", "kubernetes"))
