@@ -6,10 +6,12 @@ finds a forbidden packet that arrives even though its reply would be dropped.
 import asyncio
 import socket
 import struct
+import time
 from collections import Counter
 from collections.abc import Awaitable, Callable, Iterator
 from contextlib import closing, suppress
 from dataclasses import dataclass, field
+from datetime import UTC, datetime
 from functools import partial
 from itertools import count
 from typing import Final
@@ -112,6 +114,7 @@ class Traffic:
 
     async def _judge(self, client: Client, pod: Pod, way: str, attempt: Callable[[float], Awaitable[bool]]) -> None:
         server, began = self.world.servers[client.group], self.world.now(client)
+        sent_at = time.time()
         passed = await attempt(ATTEMPT_SECONDS if self.world.outlook(client, began).may_fail else LATE_SECONDS)
         outlook = self.world.outlook(client, began)
         if passed and client.node != server.node and began == self.world.now(client):
@@ -120,7 +123,8 @@ class Traffic:
             return
         self.judged["allowed" if outlook.may_pass else "denied"] += 1
         if passed is not outlook.may_pass:
-            raise self._violation(client, pod, began, f"forbidden {way} passed" if passed else f"allowed {way} failed")
+            what = f"forbidden {way} passed" if passed else f"allowed {way} failed"
+            raise self._violation(client, pod, began, f"{what} (sent at {_format_time(sent_at)})")
 
     def _violation(self, client: Client, pod: Pod, began: Moment, what: str) -> Violation:
         server, rules = self.world.servers[client.group], self.world.rules[client.group].since(began.rule)
@@ -128,6 +132,11 @@ class Traffic:
             f"{what} between {pod.name} ({' or '.join(client.role.since(began.role))}, on {pod.node}, {pod.addresses}) "
             f"and {server.name} on {server.node}, which admits {' or '.join(rules)}"
         )
+
+
+def _format_time(seconds: float) -> str:
+    """Return a Unix time as the logs of the components show it."""
+    return datetime.fromtimestamp(seconds, UTC).time().isoformat("milliseconds")
 
 
 def _arrivals(receiver: socket.socket) -> Iterator[Moment]:
