@@ -5,6 +5,7 @@ what is running now, so they must not revert. The components that own them write
 from memory.
 """
 
+import asyncio
 import logging
 import time
 from collections.abc import AsyncGenerator, Callable, Iterator, Sequence
@@ -23,6 +24,7 @@ from cilia.replica.barrier import Barrier
 from cilia.replica.formats import check_formats, format_keys, upgrade_format
 from cilia.replica.live_rows import LiveRows, restore_rows
 from cilia.replica.marks import Step, put_mark, start_id
+from cilia.replica.rebuild import HISTORY_STEP
 from cilia.replica.restore_lock import try_lock
 
 log = logging.getLogger(__name__)
@@ -31,6 +33,8 @@ RESTORING_ROLES: Final = ("ipam", "identity")
 """Components that rewrite their live state after a restore. mesh also does if it has remotes."""
 RESTORE_SECONDS: Final = 5.0
 """Time allowed for a component to start rewriting its rows, or to replace a failed replica."""
+HEAD_START_SECONDS: Final = 2.0
+"""Time that a replica with outdated rows gives the others to write theirs first."""
 FIRST_DELAY_SECONDS: Final = 0.05
 MAX_DELAY_SECONDS: Final = 0.5
 
@@ -185,10 +189,14 @@ class Mirror:
 
     async def _restore_live_rows(self, live_rows: LiveRows | None) -> None:
         """Write the live rows and the history number, then wait for the other components' rows."""
-        backoff = Backoff(FIRST_DELAY_SECONDS, MAX_DELAY_SECONDS)
+        backoff, has_waited = Backoff(FIRST_DELAY_SECONDS, MAX_DELAY_SECONDS), False
         while True:
             try:
                 await self._enter_newest_history()
+                if live_rows is not None and self._has_missed_a_history and not has_waited:
+                    has_waited = True
+                    await asyncio.sleep(HEAD_START_SECONDS)
+                    continue
                 if await self._is_written() or await self._write_back(live_rows):
                     await self._wait_for_restores()
                     await self._enter_newest_history()
@@ -201,6 +209,11 @@ class Mirror:
                     "failed to write live state back to etcd after a restore from a backup, will retry: %s", error
                 )
             await backoff.sleep()
+
+    @property
+    def _has_missed_a_history(self) -> bool:
+        """Whether this replica slept through an earlier loss. A rebuild skips more histories."""
+        return 1 < self._etcd.history - self.barrier.marks.history < HISTORY_STEP
 
     async def _is_written(self) -> bool:
         """Return true if a replica of this component has written its rows in this history."""

@@ -32,7 +32,7 @@ class Scene:
     """Two nodes with a pod each. ``acts.restore`` gives an empty etcd unless a backup was taken."""
 
     def __init__(self, cluster: Cluster, bus: Bus) -> None:
-        self.acts, self._bus = Acts(cluster, Model(), bus), bus
+        self.cluster, self.acts, self._bus = cluster, Acts(cluster, Model(), bus), bus
 
     async def ask(self, service, call, request, reply):
         return await self._bus.request(self._bus.subjects.request(service, call), request, reply)
@@ -210,5 +210,29 @@ def test_rebuild_ends_without_absent_node_which_rejoins_in_the_same_history(tmp_
         await scene.acts.pod("node2", "refused-by-the-drain", "node1")
         assert (await scene.histories(), await stragglers()) == ({history}, ())
         assert await scene.identities() == before | {"new": before["on-node1"]}
+
+    play(tmp_path, scenario)
+
+
+def test_replica_frozen_since_an_earlier_restore_does_not_write_its_outdated_rows_back(tmp_path):
+    async def scenario(scene: Scene) -> None:
+        acts = scene.acts
+        scene.cluster.add_service("ipam", 2)
+        await asyncio.sleep(4)
+        await acts.backup()
+        await scene.sync(is_watching=False)
+        await acts.freeze("ipam-2")
+        await scene.restart((), acts.restore)
+        await scene.ask("ipam", "drain", DrainNode(NodeName("node2"), draining=True), Revised)
+        await asyncio.sleep(2)
+        await acts.freeze("ipam-1")
+        await acts.restore()
+        for name in ("ipam-2", "ipam-1"):
+            await asyncio.sleep(1.5)
+            await acts.thaw(name)
+        await asyncio.sleep(SETTLE_SECONDS)
+        await acts.pod("node1", "accepted", "node1")
+        await acts.pod("node2", "refused-by-the-drain", "node1")
+        assert (await scene.identities()).keys() == {"on-node1", "on-node2", "accepted"}
 
     play(tmp_path, scenario)
