@@ -184,6 +184,11 @@ class Site:
         self.dead = set(dead)
         alive = {"one", "two"} - self.dead
         await until(lambda: {name for each in self.report().used.values() for name in each.responding} == alive)
+        if alive:  # established flows leave a silent gateway only after enough answers of the other
+            await until(lambda: not self._keeps_flows_on_a_silent_gateway())
+
+    def _keeps_flows_on_a_silent_gateway(self):
+        return any(path.is_silent and path.node == key.node for key, path in self.agent._failover.entries.items())
 
     def way(self, flags="S", port=40000, to=None):
         return self.way_of(tcp(self.client, to or self.server, port, 80, flags))
