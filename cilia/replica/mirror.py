@@ -212,7 +212,7 @@ class Mirror:
 
     @property
     def _has_missed_a_history(self) -> bool:
-        """Whether this replica slept through an earlier loss. A rebuild skips more histories."""
+        """Whether this replica has missed an earlier loss of data. A rebuild does not count."""
         return 1 < self._etcd.history - self.barrier.marks.history < HISTORY_STEP
 
     async def _is_written(self) -> bool:
