@@ -6,6 +6,7 @@ The numbered calls have the same numbers on x86-64 and arm64.
 import ctypes
 import errno
 import os
+import socket
 from typing import Final
 
 _FSOPEN, _FSCONFIG, _FSMOUNT, _PIDFD_GETFD = 430, 431, 432, 438
@@ -21,6 +22,17 @@ def copy_descriptor(pidfd: int, descriptor: int) -> int | None:
     except OSError as error:
         if error.errno != errno.EBADF:
             raise
+        return None
+
+
+def copy_socket(pidfd: int, descriptor: int) -> socket.socket | None:
+    """Like :func:`copy_descriptor`, but return None also if the descriptor is not a socket."""
+    if (copy := copy_descriptor(pidfd, descriptor)) is None:
+        return None
+    try:
+        return socket.socket(fileno=copy)
+    except OSError:
+        os.close(copy)
         return None
 
 

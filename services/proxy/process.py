@@ -15,7 +15,7 @@ from typing import Final, Self
 
 import msgspec
 
-from cilia.datapath.system_calls import copy_descriptor
+from cilia.datapath.system_calls import copy_socket
 from cilia.files.disk import replace_file
 from cilia.net.readiness import readable
 from cilia.proxy.processes import EnvoyRecord, read_birth, read_record, record_path
@@ -121,12 +121,7 @@ class EnvoyProcess:
         """
         numbers = range(3, self.max_descriptors)
         for number in random.sample(numbers, sample) if 0 < sample < len(numbers) else reversed(numbers):
-            if (copy := copy_descriptor(self.pidfd, number)) is None:
-                continue
-            try:
-                opened = socket.socket(fileno=copy)
-            except OSError:
-                os.close(copy)
+            if (opened := copy_socket(self.pidfd, number)) is None:
                 continue
             with opened:
                 if opened.proto == socket.IPPROTO_TCP:

@@ -9,7 +9,7 @@ import socket
 from pathlib import Path
 from typing import Final
 
-from cilia.datapath.system_calls import copy_descriptor
+from cilia.datapath.system_calls import copy_socket
 
 SO_RCVBUFFORCE: Final = 33
 BUFFER_BYTES: Final = 7 << 20
@@ -25,19 +25,10 @@ def enlarge_udp_buffers(pid: int) -> None:
     pidfd = os.pidfd_open(pid)
     try:
         for entry in Path(f"/proc/{pid}/fd").iterdir():
-            if (copy := copy_descriptor(pidfd, int(entry.name))) is not None:
-                _enlarge_if_udp(copy)
+            if (opened := copy_socket(pidfd, int(entry.name))) is None:
+                continue
+            with opened:
+                if opened.proto == socket.IPPROTO_UDP:
+                    opened.setsockopt(socket.SOL_SOCKET, SO_RCVBUFFORCE, BUFFER_BYTES)
     finally:
         os.close(pidfd)
-
-
-def _enlarge_if_udp(descriptor: int) -> None:
-    """Close the descriptor afterwards."""
-    try:
-        opened = socket.socket(fileno=descriptor)
-    except OSError:
-        os.close(descriptor)
-        return
-    with opened:
-        if opened.proto == socket.IPPROTO_UDP:
-            opened.setsockopt(socket.SOL_SOCKET, SO_RCVBUFFORCE, BUFFER_BYTES)
