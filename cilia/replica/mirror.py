@@ -23,7 +23,7 @@ from cilia.kvstore import Changes, Etcd, Record, Reset, Restored, RestoreDetecto
 from cilia.replica.barrier import Barrier
 from cilia.replica.formats import check_formats, format_keys, upgrade_format
 from cilia.replica.live_rows import LiveRows, restore_rows
-from cilia.replica.marks import Step, put_mark, start_id
+from cilia.replica.marks import Marks, Step, mark_key, put_mark, start_id
 from cilia.replica.rebuild import HISTORY_STEP
 from cilia.replica.restore_lock import try_lock
 
@@ -216,8 +216,17 @@ class Mirror:
         return 1 < self._etcd.history - self.barrier.marks.history < HISTORY_STEP
 
     async def _is_written(self) -> bool:
-        """Return true if a replica of this component has written its rows in this history."""
-        return (await self._read_histories()).get(self._service, 0) >= self._etcd.history
+        """Return true if etcd has this component's rows in this history.
+
+        Either a replica has written them back, or the agents have sent them to a new replica.
+        """
+        keys, history = self._keys, self._etcd.history
+        marks = Marks(keys, (await self._etcd.range(keys.histories))[0])
+        if (own := marks.records.get(keys.history(self._service))) and int(own.value) >= history:
+            return True
+        unseen = marks.records.keys() - self.barrier.marks.records.keys()
+        has_new_replica = any(key.startswith(mark_key(keys, self._service, Step.STARTED)) for key in unseen)
+        return has_new_replica and marks.history >= history and marks.has(Step.REGISTERED)
 
     async def _write_back(self, live_rows: LiveRows | None) -> bool:
         """Write the rows and the history number; return false if another replica is doing so."""
@@ -235,8 +244,8 @@ class Mirror:
         mark = partial(put_mark, keys, service, history)
         writes = [put(keys.history(service), str(history).encode()), mark(Step.HELD)]
         writes.append(mark(Step.STARTED, start_id(service)))  # the new history needs checkpoints of its own
-        was_complete = not known.is_before(Step.REWRITTEN, service) and not self._is_outdated
-        if has_rewritten and was_complete:
+        is_outdated = self._is_outdated or self._has_missed_a_history
+        if has_rewritten and not is_outdated and not known.is_before(Step.REWRITTEN, service):
             writes.append(mark(Step.REWRITTEN, service))
         for source in known.sources if service == Role.IPAM else ():
             await self._etcd.txn(Txn((), (mark(Step.HELD), mark(Step.AWAITED, source))))

@@ -37,7 +37,7 @@ from cilia.rpc.calls import Calls, serve_alone
 from cilia.rpc.fanout import Fanout
 from cilia.rpc.stalls import StallDetector
 from services.ipam.absent_nodes import AbsentNodes
-from services.ipam.recovery_poll import RESPONSE_SECONDS, RecoveryPoller
+from services.ipam.recovery_poll import NO_RESPONSE, RESPONSE_SECONDS, RecoveryPoller
 from services.ipam.removal import NodeRemover
 
 log = logging.getLogger(__name__)
@@ -135,11 +135,13 @@ class Coordinator:
         self._callers.clear()
 
     async def _has_all_nodes(self, marks: Marks, roll_call: RecoveryPoller) -> bool:
-        pending: dict[str, str] = {}
-        if not _is_rewritten(marks):
-            known = {*self._cache.agents, *self._callers}
-            pending = {NODE + node: reason for node, reason in (await roll_call.poll(known)).items()}
-            pending |= {} if known or self._cache.nodes else {ANY_NODE: "no agent has registered"}
+        """Poll the agents even if the rows were written back, as that replica may have lagged."""
+        known = {*self._cache.agents, *self._callers}
+        pending = {NODE + node: reason for node, reason in (await roll_call.poll(known)).items()}
+        if _is_rewritten(marks):
+            pending = {name: reason for name, reason in pending.items() if reason != NO_RESPONSE}
+        elif not known and not self._cache.nodes:
+            pending[ANY_NODE] = "no agent has registered"
         self._nodes = {name: reason for name, reason in pending.items() if not marks.has(Step.RETIRED, name)}
         await self._expect_sources(roll_call.sources)
         if any(each.in_kubernetes for each in self._cache.nodes.values()):  # an older importer leaves no mark

@@ -5,6 +5,7 @@ import json
 from collections.abc import Awaitable, Callable
 from pathlib import Path
 
+import msgspec
 import pytest
 
 from cilia.bus import Bus, connect_bus
@@ -17,9 +18,12 @@ from cilia.contracts.policies import ApplyPolicies, PolicyFile, SyncPolicies
 from cilia.contracts.realisation import Realised, WaitRealised
 from cilia.contracts.recovery import SkipSources
 from cilia.contracts.replicas import ReplicaStatus
-from laboratory.simulation.cluster import CLUSTER, NATS, Cluster
+from cilia.contracts.tables import Endpoint
+from cilia.replica.marks import Step, mark_key
+from laboratory.simulation.cluster import BUS, CLUSTER, KVSTORE, NATS, Cluster
 from laboratory.simulation.world.acts import Acts
 from laboratory.simulation.world.model import Model
+from laboratory.simulation.world.rows import KEYS
 from tests.cluster.test_faults import WEB
 from tests.unit.egress.objects import manifest
 
@@ -64,6 +68,21 @@ class Scene:
     async def identities(self) -> dict[str, int]:
         lists = [await self.ask_node(node, "endpoint-list", LocalEndpoints) for node in NODES]
         return {each.name: each.identity for some in lists for each in some.endpoints}
+
+    def stored_pods(self) -> set[str]:
+        rows = (row for key, row in self.cluster.keys().items() if key.startswith(KEYS.endpoints))
+        return {msgspec.json.decode(row, type=Endpoint).name for row in rows}
+
+    def has_mark(self, service: str, step: Step, name: str = "") -> bool:
+        stored = self.cluster.keys()
+        return mark_key(KEYS, service, step, name) in stored
+
+    async def wait_for_mark(self, step: Step) -> None:
+        for _ in range(3000 * SETTLE_SECONDS):
+            if self.has_mark("ipam", step):
+                return
+            await asyncio.sleep(0.001)
+        pytest.fail(f"the recovery has not reached the step {step}")
 
 
 def play(directory: Path, scenario: Callable[[Scene], Awaitable[None]]) -> None:
@@ -234,5 +253,73 @@ def test_replica_frozen_since_an_earlier_restore_does_not_write_its_outdated_row
         await acts.pod("node1", "accepted", "node1")
         await acts.pod("node2", "refused-by-the-drain", "node1")
         assert (await scene.identities()).keys() == {"on-node1", "on-node2", "accepted"}
+
+    play(tmp_path, scenario)
+
+
+def test_recovery_waits_for_the_pods_that_a_lagging_replica_has_not_written_back(tmp_path):
+    async def scenario(scene: Scene) -> None:
+        acts = scene.acts
+        scene.cluster.add_service("identity", 2)
+        await asyncio.sleep(4)
+        await acts.backup()
+        await acts.cut(KVSTORE, "identity-2")
+        await acts.cut("identity-2", BUS)
+        await asyncio.sleep(3 * SETTLE_SECONDS)
+        await acts.pod("node2", "new", "new")
+        assert "new" in scene.stored_pods()
+        for name in (KVSTORE, "identity-1"):
+            await acts.kill(name)
+        await acts.heal(KVSTORE, "identity-2")
+        await acts.restore()
+        await asyncio.sleep(SETTLE_SECONDS)
+        assert scene.has_mark("identity", Step.REWRITTEN, "identity")
+        assert "node/node2" in await scene.awaited()
+        await acts.heal("identity-2", BUS)
+        await scene.wait_for_mark(Step.RELEASED)
+        assert scene.stored_pods() == {"on-node1", "on-node2", "new"}
+
+    play(tmp_path, scenario)
+
+
+def test_replica_that_thaws_after_a_recovery_does_not_write_its_rows_back(tmp_path):
+    async def scenario(scene: Scene) -> None:
+        acts = scene.acts
+        scene.cluster.add_service("identity", 2)
+        await asyncio.sleep(4)
+        await acts.backup()
+        await scene.sync(is_watching=False)
+        await acts.freeze("identity-2")
+        await scene.restart(COMPONENTS, acts.restore)
+        await scene.wait_for_mark(Step.RELEASED)
+        await acts.pod("node2", "new", "new")
+        await acts.thaw("identity-2")
+        for _ in range(100 * SETTLE_SECONDS):
+            assert scene.stored_pods() == {"on-node1", "on-node2", "new"}
+            await asyncio.sleep(0.01)
+
+    play(tmp_path, scenario)
+
+
+def test_replica_that_has_missed_a_restore_does_not_end_the_wait_for_a_silent_node(tmp_path):
+    async def scenario(scene: Scene) -> None:
+        acts = scene.acts
+        scene.cluster.add_service("identity", 2)
+        await asyncio.sleep(4)
+        await acts.backup()
+        await scene.sync(is_watching=False)
+        await acts.freeze("identity-2")
+        await scene.restart((), acts.restore)
+        await acts.pod("node2", "new", "new")
+        for name in ("node2", "identity-1"):
+            await acts.kill(name)
+        await acts.restore()
+        await asyncio.sleep(1)
+        await acts.thaw("identity-2")
+        await asyncio.sleep(SETTLE_SECONDS)
+        assert await scene.awaited() == {"node/node2"}
+        await acts.start("node2")
+        await scene.wait_for_mark(Step.RELEASED)
+        assert scene.stored_pods() == {"on-node1", "on-node2", "new"}
 
     play(tmp_path, scenario)
