@@ -57,6 +57,13 @@ class Scene:
             await self.acts.start(name)
         await asyncio.sleep(SETTLE_SECONDS)
 
+    async def back_up_and_freeze_standby(self, service: str) -> None:
+        self.cluster.add_service(service, 2)
+        await asyncio.sleep(4)
+        await self.acts.backup()
+        await self.sync(is_watching=False)
+        await self.acts.freeze(f"{service}-2")
+
     async def awaited(self) -> set[str]:
         return set((await self.ask("ipam", "status", Empty(), ReplicaStatus)).awaited)
 
@@ -236,11 +243,7 @@ def test_rebuild_ends_without_absent_node_which_rejoins_in_the_same_history(tmp_
 def test_replica_frozen_since_an_earlier_restore_does_not_write_its_outdated_rows_back(tmp_path):
     async def scenario(scene: Scene) -> None:
         acts = scene.acts
-        scene.cluster.add_service("ipam", 2)
-        await asyncio.sleep(4)
-        await acts.backup()
-        await scene.sync(is_watching=False)
-        await acts.freeze("ipam-2")
+        await scene.back_up_and_freeze_standby("ipam")
         await scene.restart((), acts.restore)
         await scene.ask("ipam", "drain", DrainNode(NodeName("node2"), draining=True), Revised)
         await asyncio.sleep(2)
@@ -285,11 +288,7 @@ def test_recovery_waits_for_the_pods_that_a_lagging_replica_has_not_written_back
 def test_replica_that_thaws_after_a_recovery_does_not_write_its_rows_back(tmp_path):
     async def scenario(scene: Scene) -> None:
         acts = scene.acts
-        scene.cluster.add_service("identity", 2)
-        await asyncio.sleep(4)
-        await acts.backup()
-        await scene.sync(is_watching=False)
-        await acts.freeze("identity-2")
+        await scene.back_up_and_freeze_standby("identity")
         await scene.restart(COMPONENTS, acts.restore)
         await scene.wait_for_mark(Step.RELEASED)
         await acts.pod("node2", "new", "new")
@@ -304,11 +303,7 @@ def test_replica_that_thaws_after_a_recovery_does_not_write_its_rows_back(tmp_pa
 def test_replica_that_has_missed_a_restore_does_not_end_the_wait_for_a_silent_node(tmp_path):
     async def scenario(scene: Scene) -> None:
         acts = scene.acts
-        scene.cluster.add_service("identity", 2)
-        await asyncio.sleep(4)
-        await acts.backup()
-        await scene.sync(is_watching=False)
-        await acts.freeze("identity-2")
+        await scene.back_up_and_freeze_standby("identity")
         await scene.restart((), acts.restore)
         await acts.pod("node2", "new", "new")
         for name in ("node2", "identity-1"):
