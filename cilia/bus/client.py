@@ -4,7 +4,7 @@ import asyncio
 import logging
 from collections import deque
 from collections.abc import AsyncIterator, Awaitable, Callable, Mapping
-from contextlib import asynccontextmanager
+from contextlib import AsyncExitStack, asynccontextmanager
 from dataclasses import dataclass
 from typing import Final
 
@@ -20,6 +20,7 @@ from cilia.bus.payload import address, read_reply, require_fit, with_patience, w
 from cilia.bus.refusals import Refusals
 from cilia.concurrency.cancellation import cancellable
 from cilia.concurrency.deadline import check_deadline, seconds_left
+from cilia.concurrency.notify import Broadcast
 from cilia.contracts.calls import Call, Q, R
 from cilia.contracts.ids import NodeName
 from cilia.contracts.messages import Message
@@ -57,6 +58,8 @@ class Bus:
     """Called with the checkpoint of each beacon that a table subscriber receives."""
     on_ignored: Callable[[str], None] | None = None
     """Receives a warning if a server ignored a field of a request. By default, it is logged."""
+    is_withdrawn = False
+    """This client has left its queue groups; see :meth:`set_withdrawn`."""
     _warnings: frozenset[str] = frozenset()
 
     def __init__(self, client: Link, subjects: Subjects, *, has_tls: bool = True) -> None:
@@ -68,6 +71,7 @@ class Bus:
         self._opened = asyncio.Event()  # the first connection has been made
         self._connected = asyncio.Event()
         self._lost = asyncio.Event()
+        self._withdrawal = Broadcast()
         self._listeners: list[Callable[[], None]] = []
         self._logged_causes: deque[str] = deque(maxlen=8)
         """An outage is logged once for each cause, and not for each attempt."""
@@ -155,6 +159,24 @@ class Bus:
             yield
         finally:
             await self.unsubscribe(subscription)
+
+    async def serve(self, subjects: Mapping[str, Deliver], *, queue: str) -> None:
+        """Like :meth:`subscribe`, until cancelled. A queue group is left during a withdrawal."""
+
+        def is_paused() -> bool:
+            return bool(queue) and self.is_withdrawn
+
+        while True:
+            await self._withdrawal.wait_until(lambda: not is_paused())
+            async with AsyncExitStack() as stack:
+                for subject, deliver in subjects.items():
+                    stack.push_async_callback(self.unsubscribe, await self.subscribe(subject, deliver, queue=queue))
+                await self._withdrawal.wait_until(is_paused)
+
+    def set_withdrawn(self, is_withdrawn: bool) -> None:
+        """Leave or rejoin the queue groups of :meth:`serve`."""
+        self.is_withdrawn = is_withdrawn
+        self._withdrawal.notify()
 
     async def subscribe_inline(self, subject: str, deliver: Callable[[Msg], None]) -> Subscription:
         """Like :meth:`subscribe`, but cheaper. ``deliver`` must be quick and must not raise."""

@@ -23,8 +23,19 @@ class HealthChecks:
 
     def degraded_reason(self) -> str:
         """Return why the replica can't do its work, or an empty text."""
-        is_starved = self.bus.timing.is_starved
-        return self._check_servers(LONG_LEASE_SECONDS if is_starved else RELAXED_IDLE_SECONDS + MAX_SILENCE_SECONDS)
+        return self._check_servers(self._degraded_seconds)
+
+    def is_etcd_silent(self) -> bool:
+        """Return True if the replica is degraded because etcd does not respond."""
+        return self.mirror.silence > self._etcd_limit(self._degraded_seconds)
+
+    @property
+    def _degraded_seconds(self) -> float:
+        return LONG_LEASE_SECONDS if self.bus.timing.is_starved else RELAXED_IDLE_SECONDS + MAX_SILENCE_SECONDS
+
+    def _etcd_limit(self, relaxed_seconds: float) -> float:
+        is_relaxed = self.bus.timing.is_relaxed(RELAXED_IDLE_SECONDS + MAX_SILENCE_SECONDS)
+        return relaxed_seconds if is_relaxed else MAX_SILENCE_SECONDS
 
     def ineligible_reason(self) -> str:
         """Return why the replica must not lead, or an empty text."""
@@ -33,11 +44,10 @@ class HealthChecks:
     def _check_servers(self, relaxed_seconds: float) -> str:
         """Apply the relaxed limit to each server until its frequent probes have resumed."""
         etcd, bus, is_relaxed = self.mirror.silence, self.bus.silence, self.bus.timing.is_relaxed
-        etcd_limit = relaxed_seconds if is_relaxed(RELAXED_IDLE_SECONDS + MAX_SILENCE_SECONDS) else MAX_SILENCE_SECONDS
         bus_limit = relaxed_seconds if is_relaxed(MAX_SILENCE_SECONDS) else MAX_SILENCE_SECONDS
         if self.bus.refused:
             return f"the bus denied its subscription to {', '.join(sorted(self.bus.refused))}"
-        if etcd > etcd_limit:
+        if etcd > self._etcd_limit(relaxed_seconds):
             return "etcd has not responded yet" if etcd == float("inf") else f"etcd has been silent for {etcd:.1f} s"
         return f"the bus has not answered for {bus:.1f} s" if bus > bus_limit else ""
 

@@ -34,6 +34,7 @@ from cilia.replica.leadership import publish_while_elected, run_while_elected
 from cilia.replica.resources import Resources
 from cilia.replica.saving import SaveWaiter
 from cilia.replica.unreadable import Unreadable, register_unreadable
+from cilia.replica.withdrawal import withdraw_while_cut_off
 from cilia.rpc.calls import Calls, serve, serve_alone
 from cilia.rpc.discovery import DiscoveryResponder
 from cilia.rpc.reports import BUILD, report_calls
@@ -97,6 +98,7 @@ class Replica:
                     **self.loops,
                     **{name: partial(run_while_elected, election, loop) for name, loop in self.leader_loops.items()},
                     "requests": self._serve_calls,
+                    "withdrawal": self._withdraw_while_cut_off,
                     "own calls": self._serve_own_calls,
                     "discovery": self._serve_discovery,
                     **tables,
@@ -119,6 +121,12 @@ class Replica:
             calls = waiter.guard_calls(calls)
         concurrency, stalls = resources.config.concurrency, resources.checks.bus
         await serve(resources.bus, resources.service, calls, concurrency=concurrency, pauses=stalls, admit=self._admit)
+
+    async def _withdraw_while_cut_off(self) -> None:
+        if not self.publishers:  # nothing shows whether another replica reaches etcd
+            await asyncio.Event().wait()
+        await self.ready.wait()
+        await withdraw_while_cut_off(self.resources.bus, self.resources.checks, self.publishers[0].changelog)
 
     def _save_waiter(self) -> SaveWaiter | None:
         resources, config = self.resources, self.resources.config

@@ -124,8 +124,6 @@ async def _serve(
 ) -> None:
     accepted: set[asyncio.Task[None]] = set()
     turns = LifoSemaphore(concurrency)
-    subscriptions = []
-    served: list[ServedCall] = []
     clock = asyncio.get_running_loop().time
     detector = pauses or StallDetector.of(bus, clock)
     async with asyncio.TaskGroup() as group:
@@ -158,17 +156,17 @@ async def _serve(
 
             return deliver
 
+        served, receivers = [], {}
+        for subject, (name, kind, answer) in subjects.items():
+            served.append(ServedCall(name, subject, queue))
+            receivers[subject] = start(served[-1], RequestDecoder(kind), answer)
+        if pauses is None:
+            group.create_task(detector.run())
+        served_calls(bus).update(served)
         try:
-            for subject, (name, kind, answer) in subjects.items():
-                served.append(ServedCall(name, subject, queue))
-                deliver = start(served[-1], RequestDecoder(kind), answer)
-                subscriptions.append(await bus.subscribe(subject, deliver, queue=queue))
-            served_calls(bus).update(served)
-            await (detector.run() if pauses is None else asyncio.Event().wait())
+            await bus.serve(receivers, queue=queue)
         finally:
             served_calls(bus).difference_update(served)
-            for subscription in subscriptions:
-                await bus.unsubscribe(subscription)
 
 
 class LifoSemaphore:

@@ -100,18 +100,15 @@ class SnapshotServer(Generic[K, V]):
                 self._enqueue(message)
 
         table = self._changelog.table
-        subscription = await self._bus.subscribe(self._bus.subjects.snapshot(table), deliver, queue=table.owner)
-        try:
-            async with asyncio.TaskGroup() as group:
-                if self.gate:
-                    group.create_task(self._resume_withheld(self.gate))
-                for _ in range(CONCURRENCY):
-                    group.create_task(self._serve_queue(self._small))
-                for _ in range(LARGE_CONCURRENCY):
-                    group.create_task(self._serve_queue(self._large))
-                    group.create_task(self._serve_groups())
-        finally:
-            await self._bus.unsubscribe(subscription)
+        async with asyncio.TaskGroup() as group:
+            if self.gate:
+                group.create_task(self._resume_withheld(self.gate))
+            for _ in range(CONCURRENCY):
+                group.create_task(self._serve_queue(self._small))
+            for _ in range(LARGE_CONCURRENCY):
+                group.create_task(self._serve_queue(self._large))
+                group.create_task(self._serve_groups())
+            await self._bus.serve({self._bus.subjects.snapshot(table): deliver}, queue=table.owner)
 
     def _enqueue(self, message: Msg) -> None:
         queue = self._small if len(message.data) <= SMALL_REQUEST_BYTES else self._large

@@ -94,6 +94,7 @@ class FakeBus(Bus):
         self._broker = broker
         self._stands = True
         self._returned = Broadcast()
+        self._withdrawal = Broadcast()
         self._listeners: list[Callable[[], None]] = []
 
     @property
