@@ -26,6 +26,7 @@ from cilia.replica.live_rows import LiveRows, restore_rows
 from cilia.replica.marks import Marks, Step, mark_key, put_mark, start_id
 from cilia.replica.rebuild import HISTORY_STEP
 from cilia.replica.restore_lock import try_lock
+from cilia.replica.witnesses import Witnesses
 
 log = logging.getLogger(__name__)
 
@@ -33,7 +34,7 @@ RESTORING_ROLES: Final = ("ipam", "identity")
 """Components that rewrite their live state after a restore. mesh also does if it has remotes."""
 RESTORE_SECONDS: Final = 5.0
 """Time allowed for a component to start rewriting its rows, or to replace a failed replica."""
-HEAD_START_SECONDS: Final = 2.0
+HEAD_START_SECONDS: Final = 3.0
 """Time that a replica with outdated rows gives the others to write theirs first."""
 FIRST_DELAY_SECONDS: Final = 0.05
 MAX_DELAY_SECONDS: Final = 0.5
@@ -61,7 +62,9 @@ class Mirror:
         self._expected = 0
         self._detector = RestoreDetector()
         self._is_outdated = False
-        """A subscriber has seen newer state than this replica has."""
+        """A subscriber has seen newer state than this replica has, or none confirms its state."""
+        self._revision = 0
+        self.witnesses: Witnesses | None = None
         self.barrier = Barrier(etcd, keys, service)
 
     @property
@@ -127,7 +130,7 @@ class Mirror:
                         self.barrier.receive(step)
                         yield step
                         self.barrier.apply()
-                        self._is_outdated = False
+                        self._is_outdated, self._revision = False, step.revision
                         self._received, self._taking_in = self._clock(), False
                         await self._check_expected()
                 backoff.reset()
@@ -189,13 +192,13 @@ class Mirror:
 
     async def _restore_live_rows(self, live_rows: LiveRows | None) -> None:
         """Write the live rows and the history number, then wait for the other components' rows."""
-        backoff, has_waited = Backoff(FIRST_DELAY_SECONDS, MAX_DELAY_SECONDS), False
+        backoff, is_checked = Backoff(FIRST_DELAY_SECONDS, MAX_DELAY_SECONDS), live_rows is None
         while True:
             try:
                 await self._enter_newest_history()
-                if live_rows is not None and self._has_missed_a_history and not has_waited:
-                    has_waited = True
-                    await asyncio.sleep(HEAD_START_SECONDS)
+                if not is_checked and not await self._is_written():
+                    is_checked = True
+                    await self._yield_if_outdated()
                     continue
                 if await self._is_written() or await self._write_back(live_rows):
                     await self._wait_for_restores()
@@ -209,6 +212,15 @@ class Mirror:
                     "failed to write live state back to etcd after a restore from a backup, will retry: %s", error
                 )
             await backoff.sleep()
+
+    async def _yield_if_outdated(self) -> None:
+        """Give the other replicas a head start, unless this replica's memory is current."""
+        until = self._clock() + HEAD_START_SECONDS
+        if self.witnesses and not await self.witnesses.confirm(self._revision):
+            self._is_outdated = True
+        if self._is_outdated or self._has_missed_a_history:
+            log.warning("this replica's state may be outdated; letting other replicas write theirs to etcd first")
+            await asyncio.sleep(until - self._clock())
 
     @property
     def _has_missed_a_history(self) -> bool:

@@ -22,6 +22,7 @@ from cilia.replica.optional_tables import OptionalTables
 from cilia.replica.resources import open_resources
 from cilia.replica.service import Replica
 from cilia.replica.watches.server import WatchServer
+from cilia.replica.witnesses import Witnesses
 from cilia.table.churn import SparseBeaconPublisher
 from cilia.table.publisher import TablePublisher
 from services.identity.address_writer import AddressWriter
@@ -60,6 +61,7 @@ async def run(config: Config) -> None:
         names = TablePublisher(bus, POD_NAMES)
         names.guard(barrier := resources.mirror.barrier)
         informer = Informer(resources.mirror, cache.prefixes, cache, (*tables, names), rows_to_restore(keys, cache))
+        resources.mirror.witnesses = Witnesses(bus, "identity", lambda: cache.blocks)
         pods, cidrs, nodes, hosts = (
             Allocator(etcd, keys, cache, each, Random())
             for each in (numbers, prefix_range(), node_range(), host_range())

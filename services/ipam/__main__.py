@@ -20,6 +20,7 @@ from cilia.replica.leadership import leader_fence
 from cilia.replica.resources import Resources, open_resources
 from cilia.replica.service import Replica
 from cilia.replica.watches.server import WatchServer
+from cilia.replica.witnesses import Witnesses
 from cilia.table.publisher import TablePublisher
 from services.ipam.cache import IpamCache
 from services.ipam.config import Config
@@ -56,6 +57,7 @@ async def run(config: Config) -> None:
         encryption.register_metrics(metrics)
         tables = (TablePublisher(bus, NODES), TablePublisher(bus, STALE_NODES), TablePublisher(bus, POOLS))
         informer = Informer(resources.mirror, cache.prefixes, cache, tables, cache.live_rows)
+        resources.mirror.witnesses = Witnesses(bus, "ipam", lambda: cache.agents)
         removal = NodeRemover(etcd, keys, cache, Random())
         grants = BlockAllocator(etcd, keys, cache, Random(), lambda: resources.mirror.barrier.is_rebuilt)
         requests = Requests(grants, removal, config.stale_seconds, encryption.recovery, config.docker_subnets)

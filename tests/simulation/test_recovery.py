@@ -4,6 +4,7 @@ import asyncio
 import json
 from collections.abc import Awaitable, Callable
 from pathlib import Path
+from unittest.mock import AsyncMock
 
 import msgspec
 import pytest
@@ -20,6 +21,7 @@ from cilia.contracts.recovery import SkipSources
 from cilia.contracts.replicas import ReplicaStatus
 from cilia.contracts.tables import Endpoint
 from cilia.replica.marks import Step, mark_key
+from cilia.replica.witnesses import Witnesses
 from laboratory.simulation.cluster import BUS, CLUSTER, KVSTORE, NATS, Cluster
 from laboratory.simulation.world.acts import Acts
 from laboratory.simulation.world.model import Model
@@ -240,11 +242,15 @@ def test_rebuild_ends_without_absent_node_which_rejoins_in_the_same_history(tmp_
     play(tmp_path, scenario)
 
 
-def test_replica_frozen_since_an_earlier_restore_does_not_write_its_outdated_rows_back(tmp_path):
+@pytest.mark.parametrize("has_missed_a_restore", [True, False])
+def test_frozen_replica_does_not_write_its_outdated_rows_back(tmp_path, has_missed_a_restore):
     async def scenario(scene: Scene) -> None:
         acts = scene.acts
         await scene.back_up_and_freeze_standby("ipam")
-        await scene.restart((), acts.restore)
+        if has_missed_a_restore:
+            await scene.restart((), acts.restore)
+        else:
+            await scene.restart((KVSTORE,), lambda: asyncio.sleep(0))  # breaks the standby's watch
         await scene.ask("ipam", "drain", DrainNode(NodeName("node2"), draining=True), Revised)
         await asyncio.sleep(2)
         await acts.freeze("ipam-1")
@@ -260,7 +266,9 @@ def test_replica_frozen_since_an_earlier_restore_does_not_write_its_outdated_row
     play(tmp_path, scenario)
 
 
-def test_recovery_waits_for_the_pods_that_a_lagging_replica_has_not_written_back(tmp_path):
+def test_recovery_waits_for_the_pods_that_a_lagging_replica_has_not_written_back(tmp_path, monkeypatch):
+    monkeypatch.setattr(Witnesses, "confirm", AsyncMock(return_value=True))  # as if they had lagged too
+
     async def scenario(scene: Scene) -> None:
         acts = scene.acts
         scene.cluster.add_service("identity", 2)
@@ -300,12 +308,14 @@ def test_replica_that_thaws_after_a_recovery_does_not_write_its_rows_back(tmp_pa
     play(tmp_path, scenario)
 
 
-def test_replica_that_has_missed_a_restore_does_not_end_the_wait_for_a_silent_node(tmp_path):
+@pytest.mark.parametrize("has_missed_a_restore", [True, False])
+def test_outdated_replica_does_not_end_the_wait_for_a_silent_node(tmp_path, has_missed_a_restore):
     async def scenario(scene: Scene) -> None:
         acts = scene.acts
         await scene.back_up_and_freeze_standby("identity")
-        await scene.restart((), acts.restore)
+        await scene.restart((KVSTORE,), acts.restore if has_missed_a_restore else lambda: asyncio.sleep(0))
         await acts.pod("node2", "new", "new")
+        await asyncio.sleep(2)
         for name in ("node2", "identity-1"):
             await acts.kill(name)
         await acts.restore()
@@ -314,6 +324,18 @@ def test_replica_that_has_missed_a_restore_does_not_end_the_wait_for_a_silent_no
         await asyncio.sleep(SETTLE_SECONDS)
         assert await scene.awaited() == {"node/node2"}
         await acts.start("node2")
+        await scene.wait_for_mark(Step.RELEASED)
+        assert scene.stored_pods() == {"on-node1", "on-node2", "new"}
+
+    play(tmp_path, scenario)
+
+
+def test_current_replicas_end_the_wait_for_a_silent_node(tmp_path):
+    async def scenario(scene: Scene) -> None:
+        await scene.acts.backup()
+        await scene.acts.pod("node2", "new", "new")
+        await scene.acts.kill("node2")
+        await scene.acts.restore()
         await scene.wait_for_mark(Step.RELEASED)
         assert scene.stored_pods() == {"on-node1", "on-node2", "new"}
 

@@ -1,0 +1,38 @@
+"""Asks agents whether a replica's memory is current, before it is written to a restored etcd.
+
+A replica cannot tell that itself: an etcd that is down looks like one from which it is cut off.
+"""
+
+import random
+from collections.abc import Callable, Collection
+from dataclasses import dataclass
+from typing import Final
+
+from cilia.bus import Bus
+from cilia.contracts.agent import AGENT_STATUS, AgentStatus
+from cilia.contracts.catalog import all_tables
+from cilia.contracts.ids import NodeName
+from cilia.contracts.messages import Empty
+from cilia.rpc.fanout import Fanout
+
+MAX_WITNESSES: Final = 8
+RESPONSE_SECONDS: Final = 1.0
+
+
+@dataclass(frozen=True, slots=True)
+class Witnesses:
+    """The agents that subscribe to the tables of ``component``."""
+
+    bus: Bus
+    component: str
+    nodes: Callable[[], Collection[NodeName]]
+
+    async def confirm(self, revision: int) -> bool:
+        """Return True if some agents have the component's tables, and none is past a revision."""
+        if not (nodes := sorted(self.nodes())):
+            return True
+        chosen = random.sample(nodes, min(len(nodes), MAX_WITNESSES))
+        outcomes = await Fanout(self.bus, AGENT_STATUS, Empty()).gather(chosen, RESPONSE_SECONDS)
+        own = {table.name for table in all_tables() if table.owner == self.component}
+        tables = (table for each in outcomes.values() if isinstance(each, AgentStatus) for table in each.tables)
+        return 0 < max((table.sequence for table in tables if table.name in own), default=0) <= revision
