@@ -1,8 +1,7 @@
 """Turns off Hypothesis's time limits, which fail on a busy machine.
 
 It also keeps the garbage collector away from the collected tests, which live until the run ends,
-lets only one of the parallel workers compile each test module, and orders the modules so that the
-workers do not all wait at the same time.
+and lets only one of the parallel workers compile each test module.
 """
 
 import fcntl
@@ -15,18 +14,13 @@ from unittest.mock import patch
 import pytest
 from hypothesis import HealthCheck, settings
 
+from tests.scheduling import Scheduler
+
 settings.register_profile("untimed", settings.default, deadline=None, suppress_health_check=[HealthCheck.too_slow])
 settings.load_profile("untimed")
 # Hypothesis would parse the source of each imported module for literals to try, in every worker.
 patch("hypothesis.internal.conjecture.providers.is_local_module_file", lambda _: False).start()
 os.environ["LANGUAGE"] = "C"  # or argparse searches the disk for a translation of each of its texts
-
-WAITING = ("tests/smoke/", "tests/services/", "tests/chaos/", "tests/bench/")
-"""Tests that mostly wait for other processes."""
-COMPUTING = ("tests/simulation/", "tests/property/", "tests/unit/")
-"""Tests that keep a core busy. tests/bpf is not among them, because its packages share fixtures."""
-WAITING_SHARE = 0.8
-"""The part of the computing modules among which the waiting ones run. Short tests end the run."""
 
 
 @pytest.fixture(autouse=True)
@@ -67,13 +61,9 @@ def pytest_collection():
         gc.enable()
 
 
-def pytest_collection_modifyitems(items):
-    """Spread the waiting modules evenly among the computing ones, after all others."""
-    places = {}
-    for directories, share in ((WAITING, WAITING_SHARE), (COMPUTING, 1)):
-        modules = dict.fromkeys(item.path for item in items if item.nodeid.startswith(directories))
-        places |= {path: (share * number / len(modules), share) for number, path in enumerate(modules)}
-    items.sort(key=lambda item: places.get(item.path, ()))
+@pytest.hookimpl(optionalhook=True)
+def pytest_xdist_make_scheduler(config, log):
+    return Scheduler(config, log) if config.args_source is config.ArgsSource.TESTPATHS else None
 
 
 def pytest_collection_finish():

@@ -45,7 +45,7 @@ TABLES = ("cilia_ct4", "cilia_ct4_index", "cilia_ct6", "cilia_ct6_index")
 @pytest.fixture(scope="module")
 def later(tmp_path_factory: pytest.TempPathFactory) -> Path:
     """A later version, with other flows and another policy map."""
-    return compile_variant(tmp_path_factory.mktemp("later"), WIDER_FLOWS, WIDER_POLICY)
+    return compile_variant(tmp_path_factory.mktemp("later"), WIDER_FLOWS, WIDER_POLICY, programs=POD_PROGRAMS)
 
 
 @pytest.fixture
@@ -205,7 +205,7 @@ def test_conntrack_entries_migrate_from_legacy_kernel_hash_map(here: Node, pins:
 
 
 def test_older_format_conntrack_table_is_rehashed_on_resize(pins: Path, tmp_path: Path) -> None:
-    reply, file = tcp(B, A, 80, 40000, flags="A"), compile_variant(tmp_path, FORMAT_2)
+    reply, file = tcp(B, A, 80, 40000, flags="A"), compile_variant(tmp_path, FORMAT_2, programs=POD_PROGRAMS)
     with node(file, pins=pins, programs=POD_PROGRAMS) as here:
         populate(here)
         here.allow(A, EGRESS)

@@ -40,7 +40,7 @@ from laboratory.datapath.rig import (
 from services.agent.datapath.conntrack.quota import FlowQuota
 from tests.bpf.datapath.test_fast_path import SPENT, open_ports
 from tests.bpf.datapath.test_queued import run_marked
-from tools.build import ROOT, compile_bpf
+from tests.bpf.datapath.variant import compile_variant
 
 MISS = 2**32 - 2
 """FAST_MISS of bpf/lib/fast/parse.h, as a test run returns it."""
@@ -56,9 +56,7 @@ def allow_all(here):
 
 @pytest.fixture(scope="module")
 def compiled(tmp_path_factory):
-    target = tmp_path_factory.mktemp("partial") / "partial.o"
-    compile_bpf(ROOT / "bpf/tests/partial.c", target)
-    return target
+    return compile_variant(tmp_path_factory.mktemp("partial"), source="tests/partial.c", programs=POD_PROGRAMS)
 
 
 @pytest.fixture(scope="module")

@@ -2,6 +2,7 @@
 
 import re
 import shutil
+from collections.abc import Collection
 from pathlib import Path
 
 from tools.build import ROOT, compile_bpf
@@ -48,8 +49,14 @@ FORMAT_2 = {
 Changes = dict[str, list[tuple[str, str]]]
 
 
-def compile_variant(directory: Path, *variants: Changes, source: str = "cilia.c") -> Path:
-    """Compile the data plane, or one header, with some text replaced; return the object."""
+def compile_variant(
+    directory: Path, *variants: Changes, source: str = "cilia.c", programs: Collection[str] = ()
+) -> Path:
+    """Compile the data plane, or one header, with some text replaced; return the object.
+
+    Args:
+        programs: If given, the other programs of cilia.c are left out, which saves time.
+    """
     tree = directory / "bpf"
     shutil.copytree(ROOT / "bpf", tree)
     for changes in variants:
@@ -59,6 +66,10 @@ def compile_variant(directory: Path, *variants: Changes, source: str = "cilia.c"
                 assert before in text, f"{name} has no {before!r}"
                 text = text.replace(before, after)
             (tree / name).write_text(re.sub(r"^_Static_assert\(sizeof.*\n", "", text, flags=re.MULTILINE))
+    if programs:
+        others = rf'^SEC\("tc"\)\nint (?!(?:{"|".join(programs)})\()'
+        main = tree / "cilia.c"
+        main.write_text(re.sub(others, "static __attribute__((unused)) int ", main.read_text(), flags=re.MULTILINE))
     target = directory / "variant.o"
     (tree / "variant.c").write_text(f'#include "{source}"\n')
     compile_bpf(tree / "variant.c", target, directory)
