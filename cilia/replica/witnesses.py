@@ -26,13 +26,18 @@ class Witnesses:
     bus: Bus
     component: str
     nodes: Callable[[], Collection[NodeName]]
+    replicas: Callable[[], int]
 
     async def confirm(self, revision: int) -> bool:
-        """Return True if some agents have the component's tables, and none is past a revision."""
+        """Return True if no agent's copy of the component's tables is past a revision.
+
+        If no agent has a copy, only a replica without peers is trusted.
+        """
         if not (nodes := sorted(self.nodes())):
             return True
         chosen = random.sample(nodes, min(len(nodes), MAX_WITNESSES))
         outcomes = await Fanout(self.bus, AGENT_STATUS, Empty()).gather(chosen, RESPONSE_SECONDS)
         own = {table.name for table in all_tables() if table.owner == self.component}
         tables = (table for each in outcomes.values() if isinstance(each, AgentStatus) for table in each.tables)
-        return 0 < max((table.sequence for table in tables if table.name in own), default=0) <= revision
+        newest = max((table.sequence for table in tables if table.name in own), default=0)
+        return newest <= revision if newest else self.replicas() <= 1

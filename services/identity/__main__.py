@@ -61,7 +61,7 @@ async def run(config: Config) -> None:
         names = TablePublisher(bus, POD_NAMES)
         names.guard(barrier := resources.mirror.barrier)
         informer = Informer(resources.mirror, cache.prefixes, cache, (*tables, names), rows_to_restore(keys, cache))
-        resources.mirror.witnesses = Witnesses(bus, "identity", lambda: cache.blocks)
+        resources.mirror.witnesses = Witnesses(bus, "identity", lambda: cache.blocks, config.current_replicas)
         pods, cidrs, nodes, hosts = (
             Allocator(etcd, keys, cache, each, Random())
             for each in (numbers, prefix_range(), node_range(), host_range())

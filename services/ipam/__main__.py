@@ -57,7 +57,7 @@ async def run(config: Config) -> None:
         encryption.register_metrics(metrics)
         tables = (TablePublisher(bus, NODES), TablePublisher(bus, STALE_NODES), TablePublisher(bus, POOLS))
         informer = Informer(resources.mirror, cache.prefixes, cache, tables, cache.live_rows)
-        resources.mirror.witnesses = Witnesses(bus, "ipam", lambda: cache.agents)
+        resources.mirror.witnesses = Witnesses(bus, "ipam", lambda: cache.agents, config.current_replicas)
         removal = NodeRemover(etcd, keys, cache, Random())
         grants = BlockAllocator(etcd, keys, cache, Random(), lambda: resources.mirror.barrier.is_rebuilt)
         requests = Requests(grants, removal, config.stale_seconds, encryption.recovery, config.docker_subnets)

@@ -20,6 +20,7 @@ from cilia.contracts.realisation import Realised, WaitRealised
 from cilia.contracts.recovery import SkipSources
 from cilia.contracts.replicas import ReplicaStatus
 from cilia.contracts.tables import Endpoint
+from cilia.replica.config import ReplicaConfig
 from cilia.replica.marks import Step, mark_key
 from cilia.replica.witnesses import Witnesses
 from laboratory.simulation.cluster import BUS, CLUSTER, KVSTORE, NATS, Cluster
@@ -338,5 +339,21 @@ def test_current_replicas_end_the_wait_for_a_silent_node(tmp_path):
         await scene.acts.restore()
         await scene.wait_for_mark(Step.RELEASED)
         assert scene.stored_pods() == {"on-node1", "on-node2", "new"}
+
+    play(tmp_path, scenario)
+
+
+@pytest.mark.parametrize(("replicas", "awaited"), [(1, set()), (2, {"node/node1", "node/node2"})])
+def test_without_any_agent_only_a_replica_without_peers_is_trusted(tmp_path, monkeypatch, replicas, awaited):
+    monkeypatch.setattr(ReplicaConfig, "current_replicas", lambda _: replicas)
+
+    async def scenario(scene: Scene) -> None:
+        await scene.acts.backup()
+        await scene.acts.pod("node2", "new", "new")
+        for node in NODES:
+            await scene.acts.kill(node)
+        await scene.restart((), scene.acts.restore)
+        assert await scene.awaited() == awaited
+        assert scene.has_mark("ipam", Step.RELEASED) == (not awaited)
 
     play(tmp_path, scenario)
