@@ -1,15 +1,19 @@
-"""Tests that a component's second replica takes over when the first hangs or is killed."""
+"""Tests that a second replica takes over when the first hangs, loses etcd or is killed."""
 
 import asyncio
 
 import pytest
 
+from cilia.contracts.policies import POLICY_APPLY, ApplyPolicies
+from cilia.errors import Refused, Unavailable
 from cilia.localcluster.cluster import LocalCluster
+from laboratory.balancing.control import Services
+from laboratory.partitions import partition
 from laboratory.policies import Policies
 from laboratory.pool import Configuration
 from laboratory.traffic.attempts import reaches_tcp
 from laboratory.traffic.echo_servers import serve_tcp
-from laboratory.wait import wait_until
+from laboratory.wait import block_until, wait_until
 from tests.cluster.convergence import converge
 
 pytestmark = [pytest.mark.cluster, pytest.mark.chaos]
@@ -40,6 +44,25 @@ async def test_pod_creation_succeeds_while_one_control_plane_replica_hangs(share
             shared_cluster.thaw(name)
     await wait_until(lambda: not any(shared_cluster.problems().values()))
     await converge(shared_cluster)
+
+
+def test_replica_takes_no_requests_until_it_reaches_etcd_again(shared_cluster: LocalCluster) -> None:
+    async def store_without_retries(session) -> bool:
+        try:
+            for number in range(20):  # NATS picks a member of the queue group at random each time
+                await session.bus.call(POLICY_APPLY, ApplyPolicies(POLICY % f"a{number}", author=session.person))
+        except (Refused, Unavailable):
+            return False
+        return True
+
+    def is_every_request_served() -> bool:
+        return Services(shared_cluster).run(store_without_retries)
+
+    block_until(is_every_request_served)
+    with partition(shared_cluster, "service/policy-2", "etcd"):
+        block_until(is_every_request_served)
+    shared_cluster.kill("service/policy-1")
+    block_until(is_every_request_served)
 
 
 async def test_second_control_plane_replica_takes_over_from_killed_replica(shared_cluster: LocalCluster) -> None:
