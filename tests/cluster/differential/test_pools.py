@@ -99,15 +99,20 @@ def reload_and_wait(site, pools):
 
 
 def test_pooled_http_connections_through_envoy_survive_idle_period(site, pools):
-    def count_new(pair):
-        return {pool: len(pools[pair].connections[pool] - before[pair][pool]) for pool in POOLS}
+    def assert_batch_reuses_connections(names):
+        def count_new(pair):
+            return {pool: len(pools[pair].connections[pool] - before[pair][pool]) for pool in names}
+
+        before = {pair: dict(its.connections) for pair, its in pools.items()}
+        site.compare(lambda pair: pools[pair].order(), served_by("web"))
+        site.compare(count_new, dict.fromkeys(names, 0))
 
     with site.through_envoy():
         site.compare(lambda pair: pools[pair].order(), served_by("web"))
-    before = {pair: dict(its.connections) for pair, its in pools.items()}
+    # Envoy picks an HTTP/2 client's lasting connection to a new server only after the first batch.
+    assert_batch_reuses_connections([pool for pool, (_, port) in POOLS.items() if port != Port.NGINX_HTTP2])
     time.sleep(3)
-    site.compare(lambda pair: pools[pair].order(), served_by("web"))
-    site.compare(count_new, dict.fromkeys(POOLS, 0))
+    assert_batch_reuses_connections(POOLS)
 
 
 def test_pooled_http_requests_through_envoy_succeed_after_server_reload(site, pools):
