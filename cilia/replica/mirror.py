@@ -19,7 +19,8 @@ from cilia.contracts.ids import history_of
 from cilia.contracts.keys import Keys
 from cilia.contracts.principals import Role
 from cilia.errors import Unavailable
-from cilia.kvstore import Changes, Etcd, Record, Reset, Restored, RestoreDetector, Txn, put, replicate
+from cilia.kvstore import Changes, Etcd, KvstoreError, Record, Reset, Restored, RestoreDetector, Txn, put, replicate
+from cilia.kvstore.members import REPLY_SECONDS
 from cilia.replica.barrier import Barrier
 from cilia.replica.formats import check_formats, format_keys, upgrade_format
 from cilia.replica.live_rows import LiveRows, restore_rows
@@ -100,6 +101,20 @@ class Mirror:
         if self.barrier.is_recovering:
             raise Restored(0, "its data has not been read again")
         await self.confirm()
+
+    async def has_lost_data(self) -> bool:
+        """Return True from a restore until the end of its recovery.
+
+        This asks etcd, because the watch may not have reconnected since the restore.
+        """
+        try:
+            async with asyncio.timeout(REPLY_SECONDS):
+                await self.confirm_complete()
+        except Restored:
+            return True
+        except (Unavailable, KvstoreError, TimeoutError) as error:
+            log.debug("failed to check whether etcd was restored: %r", error)
+        return self.barrier.is_recovering
 
     async def follow(
         self, prefixes: Sequence[str], live_rows: LiveRows | None = None

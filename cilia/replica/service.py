@@ -156,11 +156,11 @@ class Replica:
 
     async def _status(self, _: Empty) -> ReplicaStatus:
         config, election = self.resources.config, self.resources.election
-        waiter, querying = self._save_waiter(), self.resources.etcd.members(config.etcd)
-        if waiter and self.resources.service == Role.IPAM:
-            members, unsaved = await asyncio.gather(querying, waiter.warnings())
+        querying = asyncio.gather(self.resources.etcd.members(config.etcd), self.resources.mirror.has_lost_data())
+        if (waiter := self._save_waiter()) and self.resources.service == Role.IPAM:
+            (members, is_recovering), unsaved = await asyncio.gather(querying, waiter.warnings())
         else:
-            members, unsaved = await querying, ()
+            (members, is_recovering), unsaved = await querying, ()
         return ReplicaStatus(
             config.replica,
             election.leading,
@@ -171,7 +171,7 @@ class Replica:
             BUILD,
             self.agent_builds() if election.leading else (),
             (*self.warnings(), *unsaved, *config.telemetry.tls_warnings()),
-            is_recovering=self.resources.mirror.barrier.is_recovering,
+            is_recovering=is_recovering,
             awaited=self.awaited() if election.leading else {},
             expects_hubble=self.expects_hubble,
             can_share_rules=self.can_share_rules,

@@ -71,7 +71,9 @@ async def test_etcd_restore_keeps_running_pods_connected(
         async with with_a_new_client(cluster, watched):
             await wait_until(watched.is_telling)
             await asyncio.to_thread(restore, cluster, tmp_path / "backup")
-            await wait_while(lambda: is_listed(policies, "other-2"))
+            status = await asyncio.to_thread(policies.cilia, "status", "--wait", "--timeout", "2m")
+            assert status.returncode == 0, status.stdout
+            assert not await is_listed(policies, "other-2")
             assert await is_listed(policies, "other-1")
             await asyncio.to_thread(policies.apply, OTHER % (3, 8003))
             for node in ("node1", "node2"):

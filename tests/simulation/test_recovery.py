@@ -357,3 +357,22 @@ def test_without_any_agent_only_a_replica_without_peers_is_trusted(tmp_path, mon
         assert scene.has_mark("ipam", Step.RELEASED) == (not awaited)
 
     play(tmp_path, scenario)
+
+
+@pytest.mark.parametrize("component", ["ipam", "identity", "policy", "loadbalancer"])
+def test_status_reports_a_restore_before_the_replica_has_noticed_it(tmp_path: Path, component: str) -> None:
+    async def scenario(scene: Scene) -> None:
+        async def status() -> ReplicaStatus:
+            return await scene.ask(component, "status", Empty(), ReplicaStatus)
+
+        await scene.acts.backup()
+        await scene.sync(is_watching=False)
+        assert not (await status()).is_recovering
+        await scene.acts.restore()
+        first = await status()
+        assert first.is_recovering
+        assert not first.kvstore[0].problem
+        await asyncio.sleep(SETTLE_SECONDS)
+        assert not (await status()).is_recovering
+
+    play(tmp_path, scenario)
