@@ -34,7 +34,7 @@ class MemoryWireguard:
 
     def create(self, device: str) -> None:
         """Create a device without a key."""
-        self.devices[device] = Device("", 0, {}, {})
+        self.devices[device] = Device("", 0, {}, {}, {})
 
     def delete(self, device: str) -> None:
         """Delete a device, if it exists."""

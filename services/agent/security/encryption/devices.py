@@ -6,8 +6,9 @@ block, and must run in the worker thread that configures network devices.
 """
 
 import logging
+import math
 import time
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping
 from contextlib import suppress
 from pathlib import Path
 from typing import Final
@@ -19,7 +20,7 @@ from cilia.netlink.requests import add_address, disable_link_local, set_mtu, set
 from cilia.netlink.rtnetlink import RtNetlink
 from services.agent.datapath.loader.sysctls import enable_ipv6, loosen_rp_filter
 from services.agent.datapath.netlink.queries import ifindex, read_links
-from services.agent.security.encryption.desired import Members, desired_peers, peer_changes
+from services.agent.security.encryption.desired import Members, NodePeer, desired_peers, peer_changes
 from services.agent.security.encryption.handshakes import Handshakes
 from services.agent.security.wireguard.driver import Device, Driver
 
@@ -51,9 +52,9 @@ class WireguardDevices:
         return tuple(WireguardKey(slot, each.public_key, each.port) for slot, each in sorted(self.states.items()))
 
     @property
-    def has_pending_handshakes(self) -> bool:
-        """Whether :meth:`write_peers` has to be called again soon."""
-        return any(each.has_pending_handshakes for each in self._handshakes.values())
+    def seconds_until_due(self) -> float:
+        """The time until handshakes need another call of :meth:`write_peers`, or infinity."""
+        return min((each.next_due for each in self._handshakes.values()), default=math.inf) - time.monotonic()
 
     def ensure(self, slot: int, port: int, mtu_bytes: int, *, replaces_key: bool = False) -> None:
         """Create or repair a device, and read its peers."""
@@ -65,6 +66,8 @@ class WireguardDevices:
         needs_key = device is None or not device.public_key or replaces_key
         if needs_key:
             self.driver.generate_key(name)
+            if device and device.peers:  # their handshakes and counters belong to the old key
+                self.driver.write_peers(name, dict.fromkeys(device.peers))
             log.info("generated a new WireGuard key for %s", name)
         if needs_port := device is None or device.port != port:
             self.driver.set_port(name, port)
@@ -95,8 +98,13 @@ class WireguardDevices:
         is_known = handshakes.own_key == device.public_key if handshakes else bool(device.peers)
         if handshakes is None or not is_known:
             handshakes = self._handshakes[slot] = Handshakes(device.public_key)
-        if is_known and slot == plan.step.sending_slot:
-            handshakes.add_peers(wanted.keys() - device.peers.keys(), now)
+        if slot == plan.step.sending_slot:
+            added = wanted.keys() - device.peers.keys()
+            handshakes.check_peers(added, now)
+            if is_known:
+                handshakes.add_peers(added, now)
+        if stalled := {key: wanted[key] for key in handshakes.take_stalled(device, now) if key in wanted}:
+            self._restart_handshakes(name, stalled)
         needed = (
             {key for key, each in wanted.items() if not plan.skips(each.node)}
             if _needs_handshakes(plan, slot)
@@ -116,6 +124,13 @@ class WireguardDevices:
                 yield DeviceState(
                     each.name, each.public_key, each.port, each.peers, *(int(found[at]) for at in (9, 1, 8, 0))
                 )
+
+    def _restart_handshakes(self, name: str, peers: Mapping[str, NodePeer]) -> None:
+        """Remove and add the peers, because WireGuard sends a peer only one initiation in 5 s."""
+        log.info("restarting the stalled WireGuard handshake with %s", ", ".join(each.node for each in peers.values()))
+        self.driver.write_peers(name, dict.fromkeys(peers))
+        self.driver.write_peers(name, {key: each.peer for key, each in peers.items()})
+        self.driver.start_handshakes(name, peers)
 
     def _forget_device(self, slot: int) -> None:
         self.states = {other: each for other, each in self.states.items() if other != slot}

@@ -6,6 +6,7 @@ acknowledges each step, and publishes the node's WireGuard public keys.
 
 import asyncio
 import logging
+import math
 from collections.abc import Iterable
 from typing import Final
 
@@ -231,8 +232,10 @@ class EncryptionSubsystem(Subsystem):
             is_unfinished = self._waiting or self._failure or self._needs_plan
             if version != self._plan.version or not is_unfinished:
                 backoff.reset()
-            if is_unfinished or devices.has_pending_handshakes:
+            if is_unfinished:
                 await self._due.wait(backoff.next_seconds())
+            elif (seconds := devices.seconds_until_due) < math.inf:
+                await self._due.wait(max(seconds, FIRST_RETRY_SECONDS))
             else:
                 await self._due.wait(self._config.routes_refresh_seconds if self._is_active else None)
                 self._needs_plan |= self._is_order_due()

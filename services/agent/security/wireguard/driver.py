@@ -26,6 +26,8 @@ class Device(NamedTuple):
     peers: dict[str, Peer]
     handshakes: dict[str, float]
     """Unix time of the latest handshake, for the peers that have completed one."""
+    received_bytes: dict[str, int]
+    """Size of the valid messages from each peer. It includes the messages of handshakes."""
 
 
 class Driver(Protocol):

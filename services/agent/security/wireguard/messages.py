@@ -14,7 +14,7 @@ from services.agent.security.wireguard.driver import Device, Peer
 GET_DEVICE, SET_DEVICE = 0, 1
 DEVICE_IFNAME, DEVICE_PRIVATE_KEY, DEVICE_PUBLIC_KEY, DEVICE_LISTEN_PORT = 2, 3, 4, 6
 DEVICE_PEERS: Final = 8 | NLA_F_NESTED
-PEER_PUBLIC_KEY, PEER_FLAGS, PEER_ENDPOINT, PEER_KEEPALIVE, PEER_HANDSHAKE = 1, 3, 4, 5, 6
+PEER_PUBLIC_KEY, PEER_FLAGS, PEER_ENDPOINT, PEER_KEEPALIVE, PEER_HANDSHAKE, PEER_RX_BYTES = 1, 3, 4, 5, 6, 7
 PEER_ALLOWED_IPS: Final = 9 | NLA_F_NESTED
 REMOVE_ME, REPLACE_ALLOWED_IPS, UPDATE_ONLY = 1, 2, 4
 IP_FAMILY, IP_ADDRESS, IP_PREFIX_LENGTH = 1, 2, 3
@@ -67,7 +67,7 @@ def parse_device(dump: Iterable[bytes]) -> Device:
     """Parse the messages of a dump. Only the first message has the device's own attributes."""
     messages = [attributes(payload[GENLMSGHDR.size :]) for payload in dump]
     public_key = b64encode(messages[0].get(DEVICE_PUBLIC_KEY, b"")).decode()
-    device = Device(public_key, int.from_bytes(messages[0][DEVICE_LISTEN_PORT], sys.byteorder), {}, {})
+    device = Device(public_key, int.from_bytes(messages[0][DEVICE_LISTEN_PORT], sys.byteorder), {}, {}, {})
     for message in messages:
         for fields in _parse_list(message.get(DEVICE_PEERS, b"")):
             _add_peer(device, fields)
@@ -83,6 +83,7 @@ def _add_peer(device: Device, fields: dict[int, bytes]) -> None:
     endpoint = fields.get(PEER_ENDPOINT, b"")  # sockaddr_in or sockaddr_in6
     address = _format_address(endpoint[4:8] if len(endpoint) == 16 else endpoint[8:24]) if endpoint else ""
     device.peers[key] = Peer(address, int.from_bytes(endpoint[2:4]), allowed)
+    device.received_bytes[key] = int.from_bytes(fields[PEER_RX_BYTES], sys.byteorder)
     seconds, nanoseconds = _TIMESPEC.unpack(fields[PEER_HANDSHAKE])
     if seconds:
         device.handshakes[key] = seconds + nanoseconds / 1e9

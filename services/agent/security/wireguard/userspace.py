@@ -221,7 +221,7 @@ def _parse_device(text: str) -> Device:
     head, *sections = text.split("public_key=")
     own = dict(line.split("=") for line in head.split())
     public_key = _derive_public_key(own["private_key"]) if "private_key" in own else ""
-    device = Device(public_key, int(own.get("listen_port", 0)), {}, {})
+    device = Device(public_key, int(own.get("listen_port", 0)), {}, {}, {})
     for section in sections:
         hex_key, *lines = section.split()
         key = b64encode(bytes.fromhex(hex_key)).decode()
@@ -230,6 +230,7 @@ def _parse_device(text: str) -> Device:
         address, _, port = fields.get("endpoint", ":0").rpartition(":")
         allowed = [value.removesuffix(_host_suffix(value)) for name, value in pairs if name == "allowed_ip"]
         device.peers[key] = Peer(address.strip("[]"), int(port), frozenset(allowed))
+        device.received_bytes[key] = int(fields["rx_bytes"])
         if seconds := int(fields["last_handshake_time_sec"]):
             device.handshakes[key] = seconds + int(fields["last_handshake_time_nsec"]) / 1e9
     return device
