@@ -24,6 +24,8 @@ V = TypeVar("V")
 
 KEPT_BYTES: Final = 32_000_000
 """Maximum size of the cache of encoded rows."""
+SWEEP_ENTRIES: Final = 64
+"""Number of cached shards up to which outdated ones are not looked for."""
 COMPRESSED_BYTES: Final = 4096
 """Minimum encoded size at which a shard is compressed."""
 COMPRESSION: Final = 1
@@ -54,6 +56,7 @@ class Snapshots(Generic[K, V]):
         self._changelog = changelog
         self._kept: OrderedDict[str, _CachedShard] = OrderedDict()
         self._size = 0
+        self._sweep_at = SWEEP_ENTRIES
 
     def answer(self, shard: str, request: SnapshotRequest) -> list[bytes]:
         """Return the chunks of the response to a snapshot request.
@@ -121,6 +124,17 @@ class Snapshots(Generic[K, V]):
         self._size += kept.size
         while self._size > KEPT_BYTES and len(self._kept) > 1:
             self._size -= self._kept.popitem(last=False)[1].size
+        if len(self._kept) > self._sweep_at:
+            self._sweep()
+
+    def _sweep(self) -> None:
+        """Drop outdated and empty shards. The shards of deleted identities are never requested
+        again, and are too small to reach the cache's limit.
+        """
+        version = self._changelog.version
+        for shard in [shard for shard, kept in self._kept.items() if not kept.size or kept.version != version(shard)]:
+            self._size -= self._kept.pop(shard).size
+        self._sweep_at = max(SWEEP_ENTRIES, 2 * len(self._kept))
 
 
 def _compress(block: Block) -> bytes:

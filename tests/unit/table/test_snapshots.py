@@ -12,7 +12,7 @@ from cilia.contracts.subjects import EVERY_SHARD
 from cilia.contracts.tables import Table
 from cilia.table import wire
 from cilia.table.changelog import Changelog
-from cilia.table.snapshots import Snapshots
+from cilia.table.snapshots import SWEEP_ENTRIES, Snapshots
 
 TEXTS = Table[int, str]("texts", "tests", int, str, lambda key: str(key % 3))
 decode = msgspec.msgpack.Decoder(SnapshotChunk[int, str]).decode
@@ -185,3 +185,18 @@ def test_newly_elected_state_publisher_resends_only_recent_changes() -> None:
     some.lead(7)
     [sent] = some.take_pending()
     assert (sent.delta.previous, dict(sent.delta.upserts)) == (6, {3: "recent"})
+
+
+def test_state_snapshot_cache_drops_deleted_and_empty_shards_and_keeps_current_ones():
+    some = Changelog(Table[int, str]("texts", "tests", int, str, str), log_limit=10)
+    some.reset({0: "lasting"}, 1, 1)
+    snapshots = Snapshots(some)
+    chunks(snapshots, "0")
+    for key in range(1, 5 * SWEEP_ENTRIES):
+        some.commit(2 * key, {key: "brief"})
+        assert chunks(snapshots, str(key))[0].upserts == ((key, "brief"),)
+        assert chunks(snapshots, str(-key))[0].upserts == ()
+        some.commit(2 * key + 1, {}, [key])
+        assert len(snapshots._kept) <= SWEEP_ENTRIES
+    assert "0" in snapshots._kept
+    assert snapshots._size == sum(each.size for each in snapshots._kept.values())
