@@ -10,7 +10,14 @@ from laboratory.egress.manifests import egress_policy, on_nodes
 from laboratory.traffic.attempts import reaches_icmp
 from tests.cluster.egress import BASE
 from tests.cluster.egress.scene import source_of, targets
-from tests.cluster.hosts.layouts import add_addresses, new_machine, run, tun_link, wait_for_role
+from tests.cluster.hosts.layouts import (
+    add_addresses,
+    new_machine,
+    run,
+    tun_link,
+    wait_for_removed_devices,
+    wait_for_role,
+)
 
 pytestmark = [pytest.mark.cluster, pytest.mark.timeout(300)]
 CLUSTER_CONFIG = BASE
@@ -66,6 +73,8 @@ def partner(scene):
 
 async def test_partner_is_reached_through_a_device_without_ethernet_header(scene, partner):
     gateway = scene.hosts["node2"]
+    # The removal of tun0 reloads the programs, which delays the deletion of the policy.
+    scene.undo.callback(wait_for_removed_devices, scene.cluster, gateway)
     tun_link(scene.undo, gateway, partner)
     run(gateway, "link set tun0 mtu 1300")  # the partner's stays larger, and so does its TCP MSS
     add_addresses(gateway, "tun0", f"{VPN_IPS[0]}/24", f"{VPN_IPS[1]}/64")

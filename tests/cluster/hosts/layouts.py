@@ -4,6 +4,7 @@ import fcntl
 import os
 import struct
 from contextlib import suppress
+from socket import if_nameindex
 from threading import Event, Thread
 
 from cilia.abi import maps
@@ -47,6 +48,14 @@ def role_of(cluster, node, device):
 
 def wait_for_role(cluster, node, device, role):
     block_until(lambda: role_of(cluster, node, device) == role, seconds=30)
+
+
+def wait_for_removed_devices(cluster, node):
+    """Wait until the node's cilia_devices lists only devices that exist."""
+    with inside(netns_path(node.network)):
+        present = {index for index, _ in if_nameindex()}
+    with Map(get_pinned(cluster.layout.pins / node.name / maps.DEVICES.name), maps.DEVICES) as devices:
+        block_until(lambda: present.issuperset(devices.keys()), seconds=30)
 
 
 def new_machine(site, undo, name, ipv4, ipv6):
