@@ -1,7 +1,9 @@
 """Envoy's use of memory and connections is bounded, and the largest user is the one to suffer."""
 
+import time
 from contextlib import suppress
 from ipaddress import ip_address
+from pathlib import Path
 
 import pytest
 from h2.connection import H2Connection
@@ -24,6 +26,12 @@ pytestmark = pytest.mark.usefixtures("agent_maps")
 def limited(node):
     with Map.open_pinned(node.pins, maps.PROXY_LIMITS) as table:
         return list(table.keys())
+
+
+def has_unread_data(pid):
+    """Return True if a TCP socket in the process's network namespace has a receive queue."""
+    tables = (Path(f"/proc/{pid}/net", name).read_text().splitlines()[1:] for name in ("tcp", "tcp6"))
+    return any(int(line.split()[4].partition(":")[2], 16) for table in tables for line in table)
 
 
 def test_l7_proxy_blocks_new_connections_while_client_is_over_quota(node):
@@ -60,6 +68,9 @@ def test_envoy_out_of_memory_closes_connections_with_unfinished_requests(node):
     node.wait_for_problem(
         f"(proxy.max_memory_mib = 64), and resets its largest users; new connections from {CLIENT[4]}"
     )
+    # The heap grows until Envoy has read everything, and the supervisor samples it once a second.
+    block_until(lambda: not has_unread_data(envoys[0]))
+    time.sleep(2)
     block_until(lambda: 0 < node.status().usage.heap_bytes < 0.85 * (64 << 20))
     assert (get(bystander, "/a"), node.envoys()) == (200, envoys)
 
