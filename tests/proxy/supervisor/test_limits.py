@@ -1,6 +1,7 @@
 """Envoy's use of memory and connections is bounded, and the largest user is the one to suffer."""
 
-import time
+import os
+import signal
 from contextlib import suppress
 from ipaddress import ip_address
 from pathlib import Path
@@ -13,7 +14,10 @@ from cilia.abi import maps
 from cilia.abi.structs import ProxyUser
 from cilia.datapath.maps import Map
 from cilia.net.readiness import readable
+from cilia.proxy.files import ACCESS_LOG
 from laboratory.wait import block_until
+from services.agent.monitoring.flows.http.connections import exceeded_limit
+from services.agent.monitoring.flows.http.groups import group_lines
 from services.proxy.move_table import pack_address
 from tests.proxy.resources.peers import ask
 from tests.proxy.supervisor.node import CLIENT, FIRST, get, listener
@@ -59,18 +63,33 @@ def test_envoy_at_connection_limit_still_accepts_config_updates(node):
 def test_envoy_out_of_memory_closes_connections_with_unfinished_requests(node):
     node.write(max_memory_mib=64)
     node.serve(listener("/a"))
-    bystander, envoys = node.connect(FIRST, 6), node.envoys()
+    bystander, latecomer, envoys = node.connect(FIRST, 6), node.connect(FIRST, 6), node.envoys()
     assert get(bystander, "/a") == 200
     assert ask(node.connect().sock, "/a", headers=[("Large", "a" * 135_000)]) == 431
-    for _ in range(600):
-        with suppress(ConnectionError):
-            node.connect().sock.sendall(b"GET /a HTTP/1.1\r\nLarge: " + b"a" * 120_000)
+
+    def is_full_after_more_requests():
+        # A full Envoy closes the connections that it is reading, so one burst can empty the heap.
+        for _ in range(20):
+            with suppress(ConnectionError):
+                node.connect().sock.sendall(b"GET /a HTTP/1.1\r\nLarge: " + b"a" * 120_000)
+        block_until(lambda: not has_unread_data(envoys[0]))
+        return get(latecomer, "/a") != 200
+
+    node.supervisor.send_signal(signal.SIGSTOP)
+    block_until(is_full_after_more_requests)
+    with open(os.open(node.directory / ACCESS_LOG, os.O_RDONLY | os.O_NONBLOCK), "rb", buffering=0) as pipe:
+        log = bytearray()
+
+        def refusals():
+            log.extend(pipe.read() or b"")
+            groups, _ = group_lines(bytes(log[: log.rfind(b"\n") + 1]))
+            return {(str(each.head.connection.client), exceeded_limit(each.head)) for each in groups}
+
+        block_until(lambda: (CLIENT[6], "Envoy was out of memory") in refusals())
+    node.supervisor.send_signal(signal.SIGCONT)
     node.wait_for_problem(
         f"(proxy.max_memory_mib = 64), and resets its largest users; new connections from {CLIENT[4]}"
     )
-    # The heap grows until Envoy has read everything, and the supervisor samples it once a second.
-    block_until(lambda: not has_unread_data(envoys[0]))
-    time.sleep(2)
     block_until(lambda: 0 < node.status().usage.heap_bytes < 0.85 * (64 << 20))
     assert (get(bystander, "/a"), node.envoys()) == (200, envoys)
 

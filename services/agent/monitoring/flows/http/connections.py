@@ -16,7 +16,12 @@ from services.agent.datapath.conntrack.pairs import FlowKey, build_flow_key, cli
 CACHE_SIZE: Final = 2048
 _EMPTY: Final = Event.unpack(bytes(EVENT.size))
 _REASONS: Final = {Action.DENY: DropReason.POLICY_DENIED, Action.INVALID: DropReason.INVALID_PACKET}
-_LIMITS: Final = {408: "its headers took too long", 431: "its headers were too large", 503: "Envoy was out of memory"}
+_LIMITS: Final = {
+    408: "its headers took too long",
+    431: "its headers were too large",
+    500: "Envoy was out of memory",  # HTTP/1
+    503: "Envoy was out of memory",  # HTTP/2
+}
 
 
 def exceeded_limit(head: RequestHead) -> str:

@@ -210,10 +210,14 @@ async def test_envoy_log_reader_recovers_from_missing_invalid_or_recreated_pipe(
             assert (pipeline.summaries.pop(), reader.problem) == (("/a", 1), "")
 
 
-async def test_http_request_over_envoy_limit_shows_in_flows_counters_and_status():
+@pytest.mark.parametrize(
+    ("status", "cause"),
+    [(408, "took too long"), (431, "were too large"), (500, "out of memory"), (503, "out of memory")],
+)
+async def test_http_request_over_envoy_limit_shows_in_flows_counters_and_status(status, cause):
     pipeline = Pipeline()
-    flows = await pipeline.see(line(route="", status=431), line(status=431))
+    flows = await pipeline.see(line(route="", status=status), line(status=status))
     assert [flow.reason for flow in flows if flow.reason] == ["proxy-limit"]
-    assert (pipeline.requests.counters.over_limit, "headers were too large" in pipeline.requests.problem) == (1, True)
+    assert (pipeline.requests.counters.over_limit, cause in pipeline.requests.problem) == (1, True)
     pipeline.now += 60
     assert not pipeline.requests.problem
