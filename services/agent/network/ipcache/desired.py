@@ -146,24 +146,46 @@ class Ipcache:
         self._update(Prefix(address))
 
     def feed_nodes(self, upserts: Mapping[NodeName, Node], removes: Iterable[NodeName]) -> None:
-        """Apply changes of the nodes table. If a node's address changes, update its pods too."""
+        """Apply changes of the nodes table. If a node's address changes, update its pods too.
+
+        One entry can depend on a node's row, its addresses and its blocks. All three indexes
+        therefore change before any entry is recomputed.
+        """
         moved: set[NodeName] = set()
+        addresses: set[int] = set()
+        blocks: set[Prefix] = set()
         for name in (*removes, *upserts):
             old, new = self._nodes.pop(name, None), upserts.get(name)
             if new is not None:
                 self._nodes[name] = new
-            self._update_node_addresses(name, self._host_locations(old), self._host_locations(new))
+            addresses |= self._index_addresses(name, self._host_locations(old), self._host_locations(new))
+            blocks |= self._index_blocks(name, old, new)
             if (old and (old.ipv4, old.runs_cilium)) != (new and (new.ipv4, new.runs_cilium)):
                 moved.add(name)
-            blocks = set(self._blocks.feed(name, old, new))
-            for block in tuple(blocks):
-                if self._blocks.around(block):
-                    blocks |= self._closed.reopen_overlapping(block)
-                elif name != self._node:
-                    blocks |= self._closed.close(block)
-            self._update_blocks(blocks)
-        if moved:
-            self._update_all(list(self._pods.addresses_on(moved)))
+        self._update_all(addresses)
+        self._update_blocks(blocks)
+        self._update_all(list(self._pods.addresses_on(moved)))
+        self._update_all(address for name in upserts.keys() | moved for address in self.kept.by_node.get(name, ()))
+
+    def _index_addresses(self, name: NodeName, old: Mapping[int, Location], new: Mapping[int, Location]) -> Set[int]:
+        """Record a change of a node's addresses, and return those whose entries may change."""
+        changed = {address for address in {*old, *new} if old.get(address) != new.get(address)}
+        for address in changed:
+            if address in old:
+                self._hosts.remove(address, name)
+            if address in new:
+                self._hosts.add(self._inherited_address(address), name)
+        return changed | {address for address in new if len(self._hosts.values(address)) > 1}
+
+    def _index_blocks(self, name: NodeName, old: Node | None, new: Node | None) -> Set[Prefix]:
+        """Record a change of a node's blocks, and return the blocks whose entries may change."""
+        blocks = set(self._blocks.feed(name, old, new))
+        for block in tuple(blocks):
+            if self._blocks.around(block):
+                blocks |= self._closed.reopen_overlapping(block)
+            elif name != self._node:
+                blocks |= self._closed.close(block)
+        return blocks
 
     def refresh(self, nodes: Iterable[NodeName], addresses: Iterable[int]) -> None:
         """Recompute the blocks of some nodes, and some addresses, after a change of ``kept``."""
@@ -227,17 +249,6 @@ class Ipcache:
         is_listed = self._sorted[at : at + 1] == [prefix]
         is_named = prefix in self._outside or (prefix.length == HOST_BITS and prefix.address in self._numbers)
         self._sorted[at : at + is_listed] = [prefix] if is_named else []
-
-    def _update_node_addresses(self, name: NodeName, old: Mapping[int, Location], new: Mapping[int, Location]) -> None:
-        """Apply a change of a node's addresses."""
-        for address in {*old, *new}:
-            if old.get(address) == new.get(address):
-                continue
-            if address in old:
-                self._hosts.remove(address, name)
-            if address in new:
-                self._hosts.add(self._inherited_address(address), name)
-            self._update(Prefix(address))
 
     def feed_prefixes(self, upserts: Mapping[str, PrefixRow], removes: Iterable[str]) -> None:
         """Apply changes of the prefixes table.
