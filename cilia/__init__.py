@@ -9,11 +9,6 @@ from os import PathLike
 
 __version__ = "0.4.0"
 
-if __name__ == "cilia":  # a build hook runs this file outside of its package
-    from cilia.aliases import keep_old_modules
-
-    keep_old_modules()
-
 
 @cache
 def find_commit(directory: PathLike[str] | None = None) -> str:

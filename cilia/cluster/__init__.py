@@ -1,1 +1,0 @@
-"""Keeps the old import path of :mod:`cilia.localcluster` working."""
