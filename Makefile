@@ -132,4 +132,4 @@ proofs: setup ## demonstrate why Cilia does not use etcd3, bcc as its loader, or
 	@$(PYTHON) -m tools.proofs.pyroute2
 
 clean: ## remove build output and caches
-	rm -rf build dist cilia/datapath/objects cilia/datapath/_libbpf* .pytest_cache .mypy_cache .ruff_cache
+	rm -rf build dist cilia/kernel/datapath/objects cilia/kernel/datapath/_libbpf* .pytest_cache .mypy_cache .ruff_cache

@@ -13,13 +13,13 @@ from typing import Final, NamedTuple
 
 from bench.ours import Ours
 from bench.programs import compiled
-from cilia.datapath.links import BEFORE_ALL, AttachType, Link
-from cilia.datapath.objects import LoadOptions, load
-from cilia.datapath.programs import Program
-from cilia.localcluster.layout import netns_path
-from cilia.localcluster.pod import Pod
-from cilia.net.netns import inside
-from services.agent.datapath.loader.devices import VXLAN
+from cilia.cli.localcluster.layout import netns_path
+from cilia.cli.localcluster.pod import Pod
+from cilia.kernel.datapath.links import BEFORE_ALL, AttachType, Link
+from cilia.kernel.datapath.objects import LoadOptions, load
+from cilia.kernel.datapath.programs import Program
+from cilia.runtime.net.netns import inside
+from services.agent.base.datapath.loader.devices import VXLAN
 
 UPLINK: Final = "eth0"
 

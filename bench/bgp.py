@@ -23,9 +23,9 @@ from pathlib import Path
 from typing import Final
 
 from bench.report import Figure, report_until_interrupted, summarize
+from cilia.cli.localcluster.cluster import LocalCluster
 from cilia.contracts.bgp import BgpPeers
 from cilia.contracts.messages import Empty
-from cilia.localcluster.cluster import LocalCluster
 from laboratory.balancing.manifests import address_pool, service
 from laboratory.balancing.site import Site
 from laboratory.bgp.fabric import Fabric

@@ -17,8 +17,8 @@ from pathlib import Path
 from typing import Final
 
 from bench.report import Figure, report_until_interrupted, summarize
-from cilia.files.resources import EXAMPLES
-from cilia.localcluster.cluster import LocalCluster
+from cilia.cli.localcluster.cluster import LocalCluster
+from cilia.runtime.files.resources import EXAMPLES
 
 NAME: Final = "bench-cli"
 CILIA: Final = str(Path(sys.executable).with_name("cilia"))

@@ -16,8 +16,8 @@ from statistics import median
 from typing import Final
 
 from bench.report import Figure, report, summarize
-from cilia.localcluster.cluster import LocalCluster
-from cilia.localcluster.namespaces import create_namespace, delete_namespace
+from cilia.cli.localcluster.cluster import LocalCluster
+from cilia.cli.localcluster.namespaces import create_namespace, delete_namespace
 from laboratory.runtimes.plugin import DEBIANS, Plugin, cilia_cni
 
 ROUNDS: Final = 100

@@ -50,8 +50,8 @@ from bench.plain import plain_routing, plain_vxlan
 from bench.programs import measure_programs
 from bench.report import Figure, report_until_interrupted, summarize
 from bench.traffic import Generator, Sample, TrafficPath, compiled_generator
-from cilia.datapath.programs import Program
-from cilia.localcluster.layout import Layout
+from cilia.cli.localcluster.layout import Layout
+from cilia.kernel.datapath.programs import Program
 from laboratory.rounds import Rounds, ratios
 
 PROGRAM_ROUNDS: Final = 60

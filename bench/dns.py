@@ -30,8 +30,8 @@ from typing import Final
 from bench.dns_names import measure_names
 from bench.programs import CLIENT_PORT, SHIPPED, SYN, TCP, compiled, runs, tcp
 from bench.report import Figure, report_until_interrupted, summarize
-from cilia.localcluster.cluster import LocalCluster
-from cilia.localcluster.machine import Machine
+from cilia.cli.localcluster.cluster import LocalCluster
+from cilia.cli.localcluster.machine import Machine
 from laboratory.datapath.rig import WORLD, A, Pod, node
 from laboratory.dns.manifests import SERVER_LABELS, SERVER_NAMESPACE, by_name
 from laboratory.dns.scene import ALLOW, dns_rule, open_scene, plain, to_fqdns

@@ -16,18 +16,18 @@ from pathlib import Path
 from random import Random
 
 from bench.report import Figure, report, summarize
+from cilia.cli.localcluster.layout import netns_path
+from cilia.cli.localcluster.namespaces import create_namespace, delete_namespace
 from cilia.contracts.services import Backend, BackendKey, Service, ServicePort, ServiceType
-from cilia.dns.message import RecordType, name_text
-from cilia.dns.zone import ResolverSettings
-from cilia.errors import Failure
-from cilia.localcluster.layout import netns_path
-from cilia.localcluster.namespaces import create_namespace, delete_namespace
-from cilia.net.netns import inside
+from cilia.model.dns.message import RecordType, name_text
+from cilia.model.dns.zone import ResolverSettings
+from cilia.runtime.errors import Failure
+from cilia.runtime.net.netns import inside
 from laboratory.dns.servers import find_coredns
 from laboratory.wait import block_until
-from services.agent.lb.balancer.directory import ServiceView
-from services.agent.lb.names.records import service_records
-from services.agent.lb.names.writer import ZoneWriter
+from services.agent.core.balancer.directory import ServiceView
+from services.agent.features.names.records import service_records
+from services.agent.features.names.writer import ZoneWriter
 
 SERVICES, NAMESPACES, LOOKUPS = 10_000, 100, 50_000
 DOMAIN, ADDRESS = "cluster.local", "127.0.0.1"

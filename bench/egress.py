@@ -29,10 +29,10 @@ from bench.datapath import ROUNDS, STREAMS, ratio, runs, throughput, transaction
 from bench.plain import CLIENT, SERVER, PlainNode, address, ip, plain_nodes
 from bench.report import Figure, report_until_interrupted, summarize
 from bench.traffic import TrafficPath, compiled_generator
-from cilia.localcluster.cluster import LocalCluster
-from cilia.localcluster.external_host import ADDRESS, create_external_host
-from cilia.localcluster.layout import Layout, netns_path
-from cilia.localcluster.machine import Machine
+from cilia.cli.localcluster.cluster import LocalCluster
+from cilia.cli.localcluster.external_host import ADDRESS, create_external_host
+from cilia.cli.localcluster.layout import Layout, netns_path
+from cilia.cli.localcluster.machine import Machine
 from laboratory.balancing.clients import Target, ask
 from laboratory.balancing.manifests import BALANCER_NETWORKS, PORT, TARGET_PORT
 from laboratory.balancing.segment import Segment

@@ -16,6 +16,10 @@ from typing import Final
 import msgspec
 
 from bench.report import Figure, report, summarize
+from cilia.cli.localcluster import agent_client
+from cilia.cli.localcluster.cluster import LocalCluster
+from cilia.cli.localcluster.layout import netns_path
+from cilia.cli.localcluster.namespaces import create_namespace, delete_namespace
 from cilia.contracts.agent import (
     AGENT_STATUS,
     AgentState,
@@ -26,10 +30,6 @@ from cilia.contracts.agent import (
 )
 from cilia.contracts.messages import Empty
 from cilia.contracts.realisation import Realised
-from cilia.localcluster import agent_client
-from cilia.localcluster.cluster import LocalCluster
-from cilia.localcluster.layout import netns_path
-from cilia.localcluster.namespaces import create_namespace, delete_namespace
 
 PODS: Final = 100
 CHANGES: Final = 100
@@ -87,7 +87,7 @@ def measure_policy(cluster: LocalCluster) -> list[Figure]:
 
 def apply(cluster: LocalCluster, text: str) -> Realised:
     """Apply by the command line, as a user does."""
-    command = [sys.executable, "-m", "cilia.commands.cli", "--cluster", cluster.layout.name]
+    command = [sys.executable, "-m", "cilia.cli.commands.cli", "--cluster", cluster.layout.name]
     command += ["policy", "apply", "-f", "-", "--wait", "-o", "json"]
     run = subprocess.run(command, input=text.encode(), capture_output=True, check=True)
     return msgspec.convert(msgspec.json.decode(run.stdout)["realisation"], Realised)

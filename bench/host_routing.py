@@ -28,9 +28,9 @@ from bench.datapath import ROUNDS, STREAMS, ratio, runs, throughput, transaction
 from bench.plain import CLIENT, MTU_BYTES, SERVER, PlainNode, address, ip, plain_nodes, way
 from bench.report import Figure, report_until_interrupted, summarize
 from bench.traffic import PORT, TrafficPath, compiled_generator
-from cilia.localcluster.cluster import LocalCluster
-from cilia.localcluster.external_host import ADDRESS, create_external_host
-from cilia.localcluster.layout import Layout, netns_path
+from cilia.cli.localcluster.cluster import LocalCluster
+from cilia.cli.localcluster.external_host import ADDRESS, create_external_host
+from cilia.cli.localcluster.layout import Layout, netns_path
 from laboratory.faults.firewalls import set_firewall
 from laboratory.rounds import Rounds
 

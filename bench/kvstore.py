@@ -15,9 +15,9 @@ from typing import Final
 import uvloop
 
 from bench.report import Figure, report, summarize
-from cilia.kvstore import Etcd, EtcdConfig, Txn, absent, connect_kvstore, put
-from cilia.kvstore.channel import Channel
-from cilia.kvstore.schema import message
+from cilia.store.kvstore import Etcd, EtcdConfig, Txn, absent, connect_kvstore, put
+from cilia.store.kvstore.channel import Channel
+from cilia.store.kvstore.schema import message
 from laboratory.programs.servers import start_etcd
 
 ROUNDS: Final = 5

@@ -18,12 +18,12 @@ from bench.programs import FLOWS, compiled
 from bench.report import Figure, summarize
 from bench.traffic import FLOW_PORTS, Generator
 from cilia.abi import maps
-from cilia.datapath.links import BEFORE_ALL, AttachType, Link
-from cilia.datapath.map_info import open_map_info
-from cilia.datapath.objects import LoadOptions, load
-from cilia.datapath.programs import Program
-from cilia.localcluster.layout import netns_path
-from cilia.net.netns import inside
+from cilia.cli.localcluster.layout import netns_path
+from cilia.kernel.datapath.links import BEFORE_ALL, AttachType, Link
+from cilia.kernel.datapath.map_info import open_map_info
+from cilia.kernel.datapath.objects import LoadOptions, load
+from cilia.kernel.datapath.programs import Program
+from cilia.runtime.net.netns import inside
 from laboratory.rounds import Rounds, ratios
 
 SWITCH: Final = Path("/proc/sys/kernel/bpf_stats_enabled")

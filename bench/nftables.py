@@ -11,7 +11,7 @@ from enum import StrEnum
 from bench.ours import ports
 from bench.plain import CLIENT, SERVER, address, plain_routing
 from bench.traffic import TrafficPath
-from cilia.localcluster.layout import Layout, netns_path
+from cilia.cli.localcluster.layout import Layout, netns_path
 
 
 class Order(StrEnum):

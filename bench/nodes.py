@@ -28,8 +28,8 @@ from cilia.contracts.ids import NodeName, Revision
 from cilia.contracts.ipam import Heartbeat, RegisterNode
 from laboratory.programs.services import Harness, Service
 from laboratory.requests import register
-from services.agent.network.node.pool import AddressPool
-from services.agent.network.node.registration import Registration
+from services.agent.core.node.pool import AddressPool
+from services.agent.core.node.registration import Registration
 
 NODES: Final = 500 if "--quick" in sys.argv else 5_000
 NODES_PER_CONNECTION: Final = 100

@@ -41,11 +41,11 @@ from msgspec.structs import replace
 from bench.endpoint import POLICY, apply
 from bench.report import Figure, report_until_interrupted, summarize
 from bench.traffic import CPU, PORT, Generator, TrafficPath, compiled_generator
-from cilia.localcluster.cluster import LocalCluster
-from cilia.localcluster.layout import netns_path
-from cilia.localcluster.machine import Machine
-from cilia.localcluster.pod import Pod
-from cilia.localcluster.traffic import steady_udp
+from cilia.cli.localcluster.cluster import LocalCluster
+from cilia.cli.localcluster.layout import netns_path
+from cilia.cli.localcluster.machine import Machine
+from cilia.cli.localcluster.pod import Pod
+from cilia.cli.localcluster.traffic import steady_udp
 from laboratory.policies import Policies
 from laboratory.rounds import Rounds, ratios
 from laboratory.traffic.attempts import reaches_udp

@@ -7,10 +7,10 @@ from dataclasses import dataclass
 from typing import Final
 
 from bench.traffic import FLOW_PORTS, PORT, TrafficPath
+from cilia.cli.localcluster.cluster import LocalCluster
+from cilia.cli.localcluster.layout import netns_path
+from cilia.cli.localcluster.pod import Pod
 from cilia.contracts.agent import EndpointPolicy
-from cilia.localcluster.cluster import LocalCluster
-from cilia.localcluster.layout import netns_path
-from cilia.localcluster.pod import Pod
 from laboratory.policies import Policies
 
 ENTRIES: Final = (10, 1000, 10000)

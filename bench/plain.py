@@ -19,10 +19,16 @@ from typing import Final
 
 from bench.traffic import TrafficPath
 from cilia.abi import defaults
-from cilia.localcluster.layout import Layout, netns_path, node_addresses, node_names
-from cilia.localcluster.namespaces import ROUTER_SYSCTLS, create_namespace, delete_namespace, namespaces_of, set_sysctls
-from cilia.localcluster.state import UnderlayNode
-from cilia.localcluster.underlay import create_underlay
+from cilia.cli.localcluster.layout import Layout, netns_path, node_addresses, node_names
+from cilia.cli.localcluster.namespaces import (
+    ROUTER_SYSCTLS,
+    create_namespace,
+    delete_namespace,
+    namespaces_of,
+    set_sysctls,
+)
+from cilia.cli.localcluster.state import UnderlayNode
+from cilia.cli.localcluster.underlay import create_underlay
 
 MTU_BYTES: Final = 1450
 """MTU of pods under an underlay of 1500, as agents give it: what fits into VXLAN."""

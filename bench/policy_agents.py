@@ -25,8 +25,8 @@ from cilia.bus import Bus, BusConfig, connect_bus
 from cilia.contracts.ids import Identity, NodeName, Revision
 from cilia.contracts.realisation import Acknowledgement
 from cilia.contracts.tables import RESOLVED, PolicyEntry, SubjectKey
-from cilia.kvstore import EtcdConfig, connect_kvstore
-from cilia.process.lifecycle import supervise
+from cilia.runtime.process.lifecycle import supervise
+from cilia.store.kvstore import EtcdConfig, connect_kvstore
 from cilia.table.subscriber import TableSubscriber
 from laboratory.programs.servers import start_etcd, start_nats
 from laboratory.programs.services import Harness

@@ -12,7 +12,7 @@ from contextlib import contextmanager
 from typing import Final
 
 from bench.report import Figure, summarize
-from cilia.localcluster.pod import Pod
+from cilia.cli.localcluster.pod import Pod
 
 FLIPS: Final = 50
 UDP_PORT: Final = 5353

@@ -12,12 +12,12 @@ from typing import Final
 from bench.policy_flip import UDP_PORT, measure_flip
 from bench.report import Figure, summarize
 from cilia.bus import Bus, BusConfig, connect_bus
+from cilia.cli.localcluster.cluster import LocalCluster
+from cilia.cli.localcluster.layout import netns_path
+from cilia.cli.localcluster.pod import Pod
 from cilia.contracts.policies import ApplyPolicies, PoliciesChanged
 from cilia.contracts.realisation import Realised, WaitRealised
-from cilia.localcluster.cluster import LocalCluster
-from cilia.localcluster.layout import netns_path
-from cilia.localcluster.pod import Pod
-from cilia.net.netns import enter
+from cilia.runtime.net.netns import enter
 
 PODS: Final = 100
 """Number of pods on one node, each with an identity of its own."""

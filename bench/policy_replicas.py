@@ -28,14 +28,14 @@ from bench.policy_scale import NAMESPACE
 from bench.report import Figure, summarize
 from bench.stage import LARGE_POOL
 from cilia.bus import Bus, BusConfig, connect_bus
-from cilia.concurrency.notify import Wakeup
 from cilia.contracts.explanations import Explained, ExplainFlow, PeerSelector
 from cilia.contracts.ids import EndpointId, Identity, NodeName
 from cilia.contracts.keys import Keys
 from cilia.contracts.policies import ApplyPolicies, PoliciesChanged
 from cilia.contracts.tables import RESOLVED, Endpoint, PolicyObject
-from cilia.errors import Refused
-from cilia.kvstore import Etcd, EtcdConfig, connect_kvstore
+from cilia.runtime.concurrency.notify import Wakeup
+from cilia.runtime.errors import Refused
+from cilia.store.kvstore import Etcd, EtcdConfig, connect_kvstore
 from laboratory.programs.servers import free_port, start_etcd, start_nats
 from laboratory.programs.services import Harness
 from laboratory.requests import allocate, register

@@ -21,8 +21,8 @@ from bench.report import Figure, summarize
 from cilia.contracts.ids import EndpointId, Identity, NodeName
 from cilia.contracts.labels import parse_labels
 from cilia.contracts.tables import RESOLVED, Endpoint, EndpointKey, PolicyObject
-from cilia.policy.engine.options import Options
-from cilia.policy.stored.identity_endpoints import EndpointEvent
+from cilia.model.policy.engine.options import Options
+from cilia.model.policy.stored.identity_endpoints import EndpointEvent
 from cilia.table.changelog import Changelog
 from services.policy.resolution.events import Event, IdentityEvent, PolicyEvent
 from services.policy.resolution.parse_cache import ParseCache

@@ -17,9 +17,9 @@ from bench.report import Figure, summarize
 from cilia.abi import maps
 from cilia.abi.enums import PolicyShape
 from cilia.abi.structs import NatEntry, NatKey
-from cilia.datapath.clock import TICKS_PER_SECOND
-from cilia.datapath.features import reads_kernel_context
-from cilia.datapath.objects import load, read_variables
+from cilia.kernel.datapath.clock import TICKS_PER_SECOND
+from cilia.kernel.datapath.features import reads_kernel_context
+from cilia.kernel.datapath.objects import load, read_variables
 from laboratory.datapath.rig import EGRESS, INGRESS, A, B, Node, Pod, W, mapped, node, populate
 from laboratory.rounds import Rounds, ratios
 from tools.build import ROOT, compile_bpf

@@ -6,7 +6,7 @@ from contextlib import asynccontextmanager
 from pathlib import Path
 
 from cilia.bus import BusConfig, connect_bus
-from cilia.kvstore import EtcdConfig, connect_kvstore
+from cilia.store.kvstore import EtcdConfig, connect_kvstore
 from laboratory.programs.servers import start_etcd, start_nats
 from laboratory.programs.services import Harness
 

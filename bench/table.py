@@ -21,7 +21,7 @@ from cilia.bus import BusConfig, connect_bus
 from cilia.contracts.distribution import SnapshotChunk, SnapshotRequest
 from cilia.contracts.ids import EndpointId, Identity, NodeName
 from cilia.contracts.tables import ENDPOINTS, NODES, ONE_SHARD, Endpoint, EndpointKey, Node
-from cilia.process.lifecycle import supervise
+from cilia.runtime.process.lifecycle import supervise
 from cilia.table.publisher import TablePublisher
 from cilia.table.subscriber import ALL, TableSubscriber
 from cilia.table.wire import encode

@@ -1,1 +1,3 @@
-"""Helpers for tests and benchmarks. They build on :mod:`cilia.localcluster` and are not shipped."""
+"""Helpers for tests and benchmarks. They build on :mod:`cilia.cli.localcluster` and are not
+shipped.
+"""

@@ -15,7 +15,7 @@ from typing import Final
 from laboratory.programs.forked import fork
 
 COMMAND_SECONDS: Final = 120.0
-PROGRAM: Final = "cilia.commands.cli"
+PROGRAM: Final = "cilia.cli.commands.cli"
 
 
 def cilia(

@@ -6,8 +6,8 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from typing import Final, NamedTuple
 
+from cilia.cli.localcluster.cluster import LocalCluster
 from cilia.contracts.encryption import DEVICES
-from cilia.localcluster.cluster import LocalCluster
 from laboratory.command_line import cilia
 
 COMMAND_SECONDS: Final = 150.0

@@ -14,7 +14,7 @@ from google.protobuf import descriptor_pb2, descriptor_pool, json_format, messag
 from grpclib.reflection.v1alpha.reflection_pb2 import ServerReflectionRequest, ServerReflectionResponse
 
 from cilia.contracts.principals import HUBBLE_HOST
-from cilia.net.tls import CA_FILE, CERTIFICATE, KEY
+from cilia.runtime.net.tls import CA_FILE, CERTIFICATE, KEY
 
 Json = dict[str, Any]
 REFLECTION: Final = "/grpc.reflection.v1alpha.ServerReflection/ServerReflectionInfo"

@@ -6,9 +6,9 @@ To simulate a network partition in the mesh, use :func:`laboratory.partitions.cu
 from collections.abc import Mapping, Sequence
 from itertools import combinations
 
-from cilia.localcluster.cluster import NO_SERVICE_SETTINGS, NO_SETTINGS
-from cilia.localcluster.mesh import connect
-from cilia.localcluster.processes import ServiceSettings
+from cilia.cli.localcluster.cluster import NO_SERVICE_SETTINGS, NO_SETTINGS
+from cilia.cli.localcluster.mesh import connect
+from cilia.cli.localcluster.processes import ServiceSettings
 from laboratory.cluster import LocalCluster
 
 

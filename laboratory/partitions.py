@@ -13,12 +13,12 @@ from itertools import count
 from pathlib import Path
 from typing import Final
 
-from cilia.errors import Failure
-from cilia.localcluster.cluster import LocalCluster
-from cilia.localcluster.layout import netns_path
-from cilia.localcluster.processes import GATEWAY_PORTS
-from cilia.localcluster.procfs import tcp_ports
-from cilia.localcluster.underlay import trunk_to
+from cilia.cli.localcluster.cluster import LocalCluster
+from cilia.cli.localcluster.layout import netns_path
+from cilia.cli.localcluster.processes import GATEWAY_PORTS
+from cilia.cli.localcluster.procfs import tcp_ports
+from cilia.cli.localcluster.underlay import trunk_to
+from cilia.runtime.errors import Failure
 from laboratory.ownership import record_as_owned
 
 PORTS: Final = {"nats": 4222, "etcd": 2379}

@@ -4,7 +4,7 @@ import json
 import subprocess
 from typing import Final
 
-from cilia.localcluster.cluster import LocalCluster
+from cilia.cli.localcluster.cluster import LocalCluster
 from laboratory.command_line import cilia
 from laboratory.wait import block_until
 

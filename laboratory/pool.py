@@ -6,9 +6,9 @@ from contextlib import contextmanager
 from dataclasses import dataclass, replace
 from itertools import count
 
-from cilia.localcluster.cluster import STARTUP_SECONDS
-from cilia.localcluster.health import NotHealthy, wait_until_healthy, wait_until_routable
-from cilia.localcluster.procfs import is_running
+from cilia.cli.localcluster.cluster import STARTUP_SECONDS
+from cilia.cli.localcluster.health import NotHealthy, wait_until_healthy, wait_until_routable
+from cilia.cli.localcluster.procfs import is_running
 from laboratory.cluster import LocalCluster
 from laboratory.faults.firewalls import USUAL, set_firewall
 from laboratory.policies import Policies

@@ -13,7 +13,7 @@ from cilia.contracts.ipam import Registered, RegisterNode
 from cilia.contracts.labels import NAMESPACE
 from cilia.contracts.messages import Message, ProblemCode
 from cilia.contracts.tables import Endpoint
-from cilia.errors import Refused, Unavailable
+from cilia.runtime.errors import Refused, Unavailable
 
 R = TypeVar("R")
 

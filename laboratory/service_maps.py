@@ -8,11 +8,11 @@ from typing import Any, Final
 from msgspec.structs import replace
 
 from cilia.contracts.services import Backend, BackendKey, Service, ServicePort, ServiceType
-from cilia.datapath.objects import LoadedObject
-from services.agent.lb.balancer.desired import build_entries
-from services.agent.lb.balancer.directory import ServiceView
-from services.agent.lb.balancer.eligibility import Place
-from services.agent.lb.balancer.maps import ServiceMaps
+from cilia.kernel.datapath.objects import LoadedObject
+from services.agent.core.balancer.desired import build_entries
+from services.agent.core.balancer.directory import ServiceView
+from services.agent.core.balancer.eligibility import Place
+from services.agent.core.balancer.maps import ServiceMaps
 
 HERE: Final = Place("here", "north")
 WEB: Final = Service(

@@ -8,7 +8,7 @@ WAITING = (
     "tests/chaos/",
     "tests/bench/",
     "tests/unit/bus/",
-    "tests/unit/kvstore/",
+    "tests/unit/store/kvstore/",
 )
 """Tests that mostly wait for other processes."""
 SHARING_FIXTURES = "tests/bpf/"

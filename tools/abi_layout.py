@@ -8,7 +8,7 @@ import keyword
 from dataclasses import dataclass, field
 from itertools import groupby
 
-from cilia.datapath.layout import Array, Integer, Member, Struct, Type
+from cilia.kernel.datapath.layout import Array, Integer, Member, Struct, Type
 from tools.abi_released import FIELD_ORDER
 
 LETTERS = {1: "B", 2: "H", 4: "I", 8: "Q"}

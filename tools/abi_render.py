@@ -4,8 +4,8 @@ import sys
 from collections.abc import Iterable
 
 from cilia.abi.kinds import INDEX, MapKind
-from cilia.datapath.errors import UnsupportedType
-from cilia.datapath.layout import Array, Enum, Integer, Struct, Type
+from cilia.kernel.datapath.errors import UnsupportedType
+from cilia.kernel.datapath.layout import Array, Enum, Integer, Struct, Type
 from tools.abi_layout import (
     Flat,
     annotation,

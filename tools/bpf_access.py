@@ -1,4 +1,4 @@
-"""Checks that only cilia/datapath calls bpf(2).
+"""Checks that only cilia/kernel/datapath calls bpf(2).
 
 ``python -m tools.bpf_access`` exits 1 if other code in cilia/ or services/ uses the libbpf binding,
 a foreign function interface, a raw system call or bpftool. import-linter cannot detect most of
@@ -14,15 +14,15 @@ from typing import Final
 
 from tools.tree import ROOT, Source, parse, read_tree
 
-OWNER: Final = "cilia/datapath/"
+OWNER: Final = "cilia/kernel/datapath/"
 """The only directory that is exempt."""
 LINTED: Final = ("cilia/", "services/")
-MODULES: Final = frozenset({"cilia.datapath._libbpf", "ctypes", "_ctypes", "cffi", "_cffi_backend", "bcc"})
+MODULES: Final = frozenset({"cilia.kernel.datapath._libbpf", "ctypes", "_ctypes", "cffi", "_cffi_backend", "bcc"})
 """Modules through which functions of C are called."""
 ALLOWED: Final[Mapping[str, frozenset[str]]] = {
-    "cilia/net/netns.py": frozenset({"ctypes"}),  # setns(2), which Python has from 3.12 on only
+    "cilia/runtime/net/netns.py": frozenset({"ctypes"}),  # setns(2), which Python has from 3.12 on only
     "services/agent/base/malloc.py": frozenset({"ctypes"}),  # mallopt(3) and malloc_trim(3)
-    "cilia/files/directory_watch.py": frozenset({"ctypes"}),  # inotify(7)
+    "cilia/runtime/files/directory_watch.py": frozenset({"ctypes"}),  # inotify(7)
     "services/dns/privileges.py": frozenset({"ctypes"}),  # capset(2) and prctl(2)
     "services/gateway/envoy.py": frozenset({"ctypes"}),  # prctl(2)
     "services/gateway/runner/sandbox.py": frozenset({"ctypes"}),  # unshare(2), mount(2) and prctl(2)
@@ -38,7 +38,7 @@ _PROGRAM: Final = re.compile(r"\b(?:bpftool|libbpf)\b")
 
 @dataclass(frozen=True, slots=True, order=True)
 class Access:
-    """A line outside cilia/datapath that could call bpf(2)."""
+    """A line outside cilia/kernel/datapath that could call bpf(2)."""
 
     path: str
     line: int

@@ -18,7 +18,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Final
 
-from cilia.datapath.objects import OBJECTS_DIR
+from cilia.kernel.datapath.objects import OBJECTS_DIR
 
 LIMIT: Final = 384
 ALIGNMENT: Final = 32

@@ -4,10 +4,10 @@ from collections.abc import Iterator, Mapping
 from dataclasses import dataclass
 from pathlib import Path
 
-from cilia.datapath.btf import Btf, Kind, Record
-from cilia.datapath.layout import Enum, Integer, Struct, Type
-from cilia.datapath.map_types import btf_of_file
-from cilia.datapath.objects import read_variables
+from cilia.kernel.datapath.btf import Btf, Kind, Record
+from cilia.kernel.datapath.layout import Enum, Integer, Struct, Type
+from cilia.kernel.datapath.map_types import btf_of_file
+from cilia.kernel.datapath.objects import read_variables
 
 
 @dataclass(frozen=True, slots=True)

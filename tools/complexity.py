@@ -14,8 +14,8 @@ from collections.abc import Iterator, Mapping, Sequence
 from pathlib import Path
 from typing import Final, NamedTuple
 
-from cilia.datapath.features import reads_kernel_context
-from cilia.datapath.objects import OBJECTS_DIR, LoadOptions, load
+from cilia.kernel.datapath.features import reads_kernel_context
+from cilia.kernel.datapath.objects import OBJECTS_DIR, LoadOptions, load
 
 ROOT: Final = Path(__file__).resolve().parent.parent
 RECORDS: Final = ROOT / "bpf/complexity.txt"

@@ -14,7 +14,7 @@ from tempfile import TemporaryDirectory
 from typing import NamedTuple
 
 from cilia import __version__
-from cilia.errors import Failure
+from cilia.runtime.errors import Failure
 from tools.manylinux import make_portable
 from tools.package_contents import copy_chart
 from tools.tree import ROOT

@@ -11,7 +11,7 @@ from typing import Any, Final
 
 from google.protobuf.descriptor_pb2 import FileDescriptorProto, FileDescriptorSet
 
-TARGET: Final = Path(__file__).parents[1] / "cilia/xds/envoy.binpb"
+TARGET: Final = Path(__file__).parents[1] / "cilia/envoy/xds/envoy.binpb"
 _MODULES: Final = (
     "config.cluster.v3.cluster",
     "config.listener.v3.listener",

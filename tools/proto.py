@@ -8,7 +8,7 @@ import sys
 from pathlib import Path
 from typing import Final
 
-PROTO: Final = Path(__file__).parents[1] / "cilia/hubble/proto"
+PROTO: Final = Path(__file__).parents[1] / "cilia/flows/hubble/proto"
 DESCRIPTORS: Final = PROTO / "descriptors.binpb"
 
 

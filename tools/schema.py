@@ -14,8 +14,8 @@ from typing import Any, Final, get_args
 
 from msgspec import inspect
 
+from cilia.cli.commands.cli import build_parser
 from cilia.client.data import JSON_FIELDS, TIME_SUFFIX
-from cilia.commands.cli import build_parser
 
 PATH: Final = Path(__file__).parent.parent / "docs" / "cli.schema.json"
 Schema = dict[str, Any]

@@ -13,10 +13,10 @@ from itertools import zip_longest
 from pathlib import Path
 from typing import Final
 
-from cilia.commands.screen.terminal import wrap_text
-from cilia.localcluster.cluster import remove
-from cilia.localcluster.layout import Layout
-from cilia.localcluster.terminal import run_in_pty, shell_environment
+from cilia.cli.commands.screen.terminal import wrap_text
+from cilia.cli.localcluster.cluster import remove
+from cilia.cli.localcluster.layout import Layout
+from cilia.cli.localcluster.terminal import run_in_pty, shell_environment
 from tools.tree import ROOT
 
 SCRIPT: Final = Path(__file__).with_suffix(".sh")

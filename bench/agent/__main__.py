@@ -27,13 +27,13 @@ from bench.report import Figure, report, summarize
 from bench.scale.pacing import running
 from bench.scale.workload import POD_LIFE_SECONDS
 from cilia.bus import BusConfig, connect_bus
+from cilia.cli.localcluster import processes
+from cilia.cli.localcluster.cluster import LocalCluster
+from cilia.cli.localcluster.discovery import require_root
+from cilia.cli.localcluster.layout import Families, node_names
+from cilia.cli.localcluster.namespaces import ip
 from cilia.contracts.keys import Keys
-from cilia.kvstore import EtcdConfig, connect_kvstore
-from cilia.localcluster import processes
-from cilia.localcluster.cluster import LocalCluster
-from cilia.localcluster.discovery import require_root
-from cilia.localcluster.layout import Families, node_names
-from cilia.localcluster.namespaces import ip
+from cilia.store.kvstore import EtcdConfig, connect_kvstore
 from laboratory.programs.former_tree import ROOT, former_tree
 
 NAME: Final = "benchagent"

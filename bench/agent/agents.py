@@ -7,14 +7,14 @@ from typing import Final
 
 from bench.agent.services import SERVICE_COUNT
 from bench.scale.population import SimulatedPod
+from cilia.cli.localcluster import processes
+from cilia.cli.localcluster.cluster import LocalCluster
+from cilia.cli.localcluster.pod import Pod
+from cilia.cli.localcluster.procfs import cpu_seconds, resident_bytes
 from cilia.contracts.agent import AgentStatus, LoopName
 from cilia.contracts.labels import is_platform_key
 from cilia.contracts.messages import Empty
-from cilia.errors import Failure
-from cilia.localcluster import processes
-from cilia.localcluster.cluster import LocalCluster
-from cilia.localcluster.pod import Pod
-from cilia.localcluster.procfs import cpu_seconds, resident_bytes
+from cilia.runtime.errors import Failure
 
 START_SECONDS: Final = 180.0
 SETTLE_SECONDS: Final = 2.0

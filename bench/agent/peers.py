@@ -21,7 +21,7 @@ from cilia.contracts.keys import Keys
 from cilia.contracts.messages import Empty, Reply, Revised
 from cilia.contracts.policies import ApplyPolicies, PoliciesChanged
 from cilia.contracts.realisation import Realised, WaitRealised
-from cilia.kvstore import Etcd
+from cilia.store.kvstore import Etcd
 
 REQUEST_SECONDS: Final = 60.0
 SIMULATED: Final = range(3, FULL_NODES)

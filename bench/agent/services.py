@@ -14,7 +14,7 @@ from bench.scale.rows import block_of
 from cilia.bus import Bus
 from cilia.contracts.announcements import ANNOUNCEMENTS
 from cilia.contracts.services import BACKENDS, SERVICES, Backend, BackendKey, Service, ServicePort, ServiceType
-from cilia.process.lifecycle import supervise
+from cilia.runtime.process.lifecycle import supervise
 from cilia.table.churn import ChurnPublisher
 from cilia.table.publisher import TablePublisher
 

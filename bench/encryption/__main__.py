@@ -15,7 +15,7 @@ from bench.encryption.programs import measure_programs
 from bench.encryption.start import measure_start
 from bench.encryption.traffic import measure_traffic
 from bench.report import Figure, report_until_interrupted
-from cilia.localcluster.encryption import CannotEncrypt, require_wireguard, wireguard_environment
+from cilia.cli.localcluster.encryption import CannotEncrypt, require_wireguard, wireguard_environment
 from laboratory.rounds import Rounds
 
 PARTS: Final = ("programs", "traffic", "start", "peers")

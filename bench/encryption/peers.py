@@ -16,7 +16,7 @@ from typing import Final
 from bench.report import Figure, summarize
 from cilia.contracts.encryption import DEFAULT_PORT, DEVICES
 from laboratory.datapath.wireguard import linked_hosts
-from services.agent.security.wireguard.driver import Peer
+from services.agent.features.wireguard.driver import Peer
 
 PEERS: Final = 5000
 REMOVED: Final = 100

@@ -14,7 +14,7 @@ from typing import Final
 from bench.programs import ACK, CLIENT_PORT, SHIPPED, SYN, TCP, compiled, tcp
 from bench.report import Figure, summarize
 from cilia.contracts.encryption import DEFAULT_PORT
-from cilia.datapath.objects import load
+from cilia.kernel.datapath.objects import load
 from laboratory.datapath import rig
 from laboratory.datapath.rig import NODE, OTHER_NODE, TC_ACT_OK, TC_ACT_REDIRECT, TC_ACT_UNSPEC, A, R
 from laboratory.rounds import Rounds, ratios

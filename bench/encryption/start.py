@@ -20,15 +20,15 @@ from bench.encryption.peers import make_peers
 from bench.report import Figure, summarize
 from bench.scale.rows import node_row
 from bench.stage import LARGE_POOL
+from cilia.cli.localcluster.agent_client import AgentUnreachable
+from cilia.cli.localcluster.cluster import LocalCluster
 from cilia.contracts.agent import AgentState, AgentStatus
 from cilia.contracts.encryption import DEFAULT_PORT, NodeEncryption
 from cilia.contracts.keys import Keys
 from cilia.contracts.messages import Empty
 from cilia.contracts.tables import WireguardKey
-from cilia.errors import Refused
-from cilia.kvstore import EtcdConfig, connect_kvstore
-from cilia.localcluster.agent_client import AgentUnreachable
-from cilia.localcluster.cluster import LocalCluster
+from cilia.runtime.errors import Refused
+from cilia.store.kvstore import EtcdConfig, connect_kvstore
 from laboratory.encryption import encrypt
 from laboratory.rounds import Rounds, ratios
 from laboratory.wait import block_until

@@ -14,15 +14,15 @@ from typing import Final
 from bench.plain import CLIENT, SERVER, PlainNode, ip, plain_nodes, way
 from bench.report import Figure, summarize
 from bench.traffic import PORT, Generator, TrafficPath, compiled_generator
+from cilia.cli.localcluster.cluster import LocalCluster
+from cilia.cli.localcluster.layout import Layout, netns_path
 from cilia.contracts.encryption import DEFAULT_PORT, DEVICES
-from cilia.localcluster.cluster import LocalCluster
-from cilia.localcluster.layout import Layout, netns_path
-from cilia.net.netns import inside
+from cilia.runtime.net.netns import inside
 from laboratory.datapath.wireguard import count_packets, make_driver
 from laboratory.policies import Policies
 from laboratory.rounds import Rounds, ratios
-from services.agent.security.wireguard.driver import Peer
-from services.agent.security.wireguard.host import delete_link
+from services.agent.features.wireguard.driver import Peer
+from services.agent.features.wireguard.host import delete_link
 
 SECONDS: Final = 0.3
 DEVICE: Final = DEVICES[0]

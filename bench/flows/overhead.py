@@ -15,9 +15,9 @@ from typing import Final
 from bench.flows.subscriber import subscribed
 from bench.report import Figure, summarize
 from bench.traffic import TrafficPath, compiled_generator
-from cilia.localcluster.cluster import LocalCluster
-from cilia.localcluster.layout import netns_path
-from cilia.localcluster.procfs import cpu_seconds
+from cilia.cli.localcluster.cluster import LocalCluster
+from cilia.cli.localcluster.layout import netns_path
+from cilia.cli.localcluster.procfs import cpu_seconds
 
 OFF: Final = {"trace-seconds": "0", "distinct-flows": "0", "recent-flows": "0", "flow-metrics-enabled": "false"}
 NODES: Final = {"off": "node1", "off_on": "node2", "subscribed": "node3"}

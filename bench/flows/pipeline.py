@@ -21,9 +21,9 @@ from typing import Final
 
 from bench.flows.subscriber import seen_flows, subscribed
 from bench.report import Figure, summarize
-from cilia.localcluster.cluster import LocalCluster
-from cilia.localcluster.pod import Pod
-from cilia.localcluster.procfs import cpu_seconds
+from cilia.cli.localcluster.cluster import LocalCluster
+from cilia.cli.localcluster.pod import Pod
+from cilia.cli.localcluster.procfs import cpu_seconds
 from laboratory.policies import Policies
 from laboratory.wait import NotInTime, block_until
 

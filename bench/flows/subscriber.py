@@ -9,9 +9,9 @@ from typing import Any, Final
 
 from grpclib.client import Channel, UnaryStreamMethod, UnaryUnaryMethod
 
-from cilia.hubble.schema import message_class
-from cilia.localcluster.cluster import LocalCluster
-from cilia.relay.live import in_background
+from cilia.cli.localcluster.cluster import LocalCluster
+from cilia.flows.hubble.schema import message_class
+from cilia.flows.relay.live import in_background
 from laboratory.wait import block_until
 
 PACKET_TYPES: Final = (1, 4)

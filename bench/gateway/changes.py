@@ -20,9 +20,9 @@ from bench.gateway.objects import ADDRESSES, PORT, route, service, site
 from bench.gateway.scene import Scene
 from bench.gateway.user import REQUEST_SECONDS, User, http_client, poll
 from bench.report import Figure, summarize
-from cilia.localcluster.machine import Machine
-from cilia.localcluster.pod import Pod
-from cilia.reach.sockets import listen
+from cilia.cli.localcluster.machine import Machine
+from cilia.cli.localcluster.pod import Pod
+from cilia.kernel.reach.sockets import listen
 
 CHANGES: Final = 1000
 CHANGES_PER_CYCLE: Final = 5

@@ -5,7 +5,7 @@ from collections.abc import Iterable
 from typing import Final
 
 from bench.gateway.objects import PORT
-from cilia.xds.messages import Message, extension
+from cilia.envoy.xds.messages import Message, extension
 from laboratory.programs.conda import find_program
 from laboratory.programs.envoy import envoy_path
 

@@ -10,7 +10,7 @@ from typing import Final, NamedTuple
 from bench.gateway.objects import ADDRESSES
 from bench.gateway.scene import FIRST_ROUTE, NODE, Scene
 from bench.report import Figure, summarize
-from cilia.localcluster.procfs import cpu_seconds
+from cilia.cli.localcluster.procfs import cpu_seconds
 from laboratory.dns.servers import inside
 from laboratory.rounds import ratios
 

@@ -14,7 +14,7 @@ from bench.gateway.scene import Scene
 from bench.gateway.user import User
 from bench.http.scene import serving
 from bench.report import Figure, summarize
-from cilia.localcluster.procfs import resident_bytes
+from cilia.cli.localcluster.procfs import resident_bytes
 from laboratory.rounds import ratios
 
 EXISTING_ROUTES: Final = 3000

@@ -12,10 +12,10 @@ from bench.gateway import objects, peers
 from bench.gateway.objects import ADDRESSES, NAMESPACE, PORT
 from bench.gateway.user import User, connect_user
 from bench.http.scene import serving
-from cilia.localcluster.cluster import LocalCluster, hubble_with_history
-from cilia.localcluster.pod import Pod
-from cilia.localcluster.procfs import marked_pids
-from cilia.proxy.runner_files import RUNNER_MODULE
+from cilia.cli.localcluster.cluster import LocalCluster, hubble_with_history
+from cilia.cli.localcluster.pod import Pod
+from cilia.cli.localcluster.procfs import marked_pids
+from cilia.envoy.runner_files import RUNNER_MODULE
 from laboratory.programs.envoy import envoy_path
 from laboratory.programs.nginx import nginx_command
 from laboratory.rounds import Rounds

@@ -14,10 +14,10 @@ import aiohttp
 from bench.gateway.objects import ADDRESSES, CERTIFICATE, NAMESPACE, Manifest
 from bench.gateway.peers import TRAEFIK_API_PORT
 from cilia.bus import Bus, BusConfig, connect_bus
+from cilia.cli.localcluster.cluster import LocalCluster
+from cilia.cli.localcluster.machine import Machine
 from cilia.contracts.loadbalancer import LOADBALANCER_APPLY, LOADBALANCER_DELETE, ApplyServices, DeleteServices
 from cilia.contracts.secrets import POLICY_SECRET_APPLY, ApplySecret, Secret
-from cilia.localcluster.cluster import LocalCluster
-from cilia.localcluster.machine import Machine
 from laboratory.certificates import self_signed
 
 TIMEOUT_SECONDS: Final = 120.0

@@ -6,14 +6,14 @@ from typing import Final
 
 from bench.host_policy.rules import UNLISTED_ADDRESS
 from bench.traffic import PORT
-from cilia.datapath.attachments import attached_programs, program_name
-from cilia.datapath.links import AttachType
-from cilia.localcluster.external_host import PREFIX
-from cilia.localcluster.layout import netns_path
-from cilia.localcluster.machine import Machine
-from cilia.localcluster.namespaces import ip
-from cilia.net.netns import inside
-from cilia.netlink.tc import Side, TrafficControl
+from cilia.cli.localcluster.external_host import PREFIX
+from cilia.cli.localcluster.layout import netns_path
+from cilia.cli.localcluster.machine import Machine
+from cilia.cli.localcluster.namespaces import ip
+from cilia.kernel.datapath.attachments import attached_programs, program_name
+from cilia.kernel.datapath.links import AttachType
+from cilia.runtime.net.netns import inside
+from cilia.runtime.netlink.tc import Side, TrafficControl
 
 PASS_SECONDS, DROP_SECONDS = 5.0, 0.1
 HOST_PROGRAMS: Final = ("host_ingress", "host_egress", "host_port")

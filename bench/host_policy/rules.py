@@ -5,8 +5,8 @@ from ipaddress import IPv4Address, IPv4Network
 from typing import Final
 
 from bench.traffic import PORT
+from cilia.cli.localcluster.external_host import ADDRESS
 from cilia.contracts.node_labels import HOSTNAME_LABEL
-from cilia.localcluster.external_host import ADDRESS
 
 RULES: Final = 1000
 CLIENT_NETWORK: Final = IPv4Network((ADDRESS, 28), strict=False)

@@ -17,15 +17,15 @@ from bench.programs import CLIENT_PORT, PORTS, SHIPPED, SYN, TCP, compiled, runs
 from bench.report import Figure, report, summarize
 from cilia.contracts.ids import Identity
 from cilia.contracts.labels import workload
-from cilia.policy.engine.engine import Engine
-from cilia.policy.engine.events import IdentityPut, PolicyPut
-from cilia.policy.engine.rules import NAMESPACED, Action, Policy, PortRange, Rule, Selector, Spec, Tier
-from cilia.policy.language.selectors import in_namespace
+from cilia.model.policy.engine.engine import Engine
+from cilia.model.policy.engine.events import IdentityPut, PolicyPut
+from cilia.model.policy.engine.rules import NAMESPACED, Action, Policy, PortRange, Rule, Selector, Spec, Tier
+from cilia.model.policy.language.selectors import in_namespace
 from laboratory.datapath.rig import TC_ACT_SHOT, A, B, node, populate
 from laboratory.rounds import Rounds, ratios
-from services.agent.security.policy.instructions import UNREALISED
-from services.agent.security.policy.maps import PolicyMaps
-from services.agent.security.policy.plan import SlotChange, plan
+from services.agent.core.policy.instructions import UNREALISED
+from services.agent.core.policy.maps import PolicyMaps
+from services.agent.core.policy.plan import SlotChange, plan
 
 POLICIES: Final = 100
 ROUNDS: Final = 100

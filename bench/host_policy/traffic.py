@@ -14,9 +14,9 @@ from bench.host_policy.checks import check_verdicts, count_host_programs
 from bench.host_policy.rules import host_policy, nftables_rules
 from bench.report import Figure, summarize
 from bench.traffic import Sample, TrafficPath, compiled_generator
-from cilia.localcluster.cluster import LocalCluster
-from cilia.localcluster.layout import netns_path
-from cilia.localcluster.machine import Machine
+from cilia.cli.localcluster.cluster import LocalCluster
+from cilia.cli.localcluster.layout import netns_path
+from cilia.cli.localcluster.machine import Machine
 from laboratory.faults.firewalls import set_firewall
 from laboratory.policies import Policies
 from laboratory.rounds import Rounds

@@ -13,11 +13,11 @@ from bench.http.scene import ALLOWED, WITH_FLOWS, WITHOUT_RULES, Scene, node_pro
 from bench.policy_nodes import PAUSE_SECONDS
 from bench.report import Figure, summarize
 from cilia.bus import Bus, BusConfig, connect_bus
+from cilia.cli.localcluster.layout import netns_path
 from cilia.contracts.policies import ApplyPolicies, PoliciesChanged
 from cilia.contracts.realisation import Realised, WaitRealised
-from cilia.localcluster.layout import netns_path
-from cilia.net.netns import enter
-from cilia.proxy.files import CONTROL_SOCKET, ProxyStatus, proxy_directory
+from cilia.model.http.files import CONTROL_SOCKET, ProxyStatus, proxy_directory
+from cilia.runtime.net.netns import enter
 from laboratory.policies import Policies
 from laboratory.rounds import ratios
 

@@ -10,9 +10,9 @@ from typing import Final
 
 from bench.http.scene import ALLOWED, PORT, WITH_FLOWS, Scene, policy
 from bench.report import Figure, summarize
-from cilia.proxy.files import proxy_directory
-from cilia.proxy.processes import read_record
-from cilia.reach.sockets import listen
+from cilia.envoy.processes import read_record
+from cilia.kernel.reach.sockets import listen
+from cilia.model.http.files import proxy_directory
 from laboratory.policies import Policies
 
 DOWNLOADS: Final = 1000

@@ -14,8 +14,8 @@ from typing import Final
 
 from bench.http.scene import ALLOWED, PORT, WITH_FLOWS, WITHOUT_FLOWS, WITHOUT_RULES, Scene, serving
 from bench.report import Figure, summarize
-from cilia.localcluster.pod import Pod
-from cilia.xds.messages import Message, extension
+from cilia.cli.localcluster.pod import Pod
+from cilia.envoy.xds.messages import Message, extension
 from laboratory.dns.servers import inside
 from laboratory.programs.envoy import envoy_path
 from laboratory.rounds import Rounds, ratios

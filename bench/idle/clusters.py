@@ -8,8 +8,8 @@ from contextlib import contextmanager
 from pathlib import Path
 from typing import Final
 
-from cilia.localcluster.procfs import marked_pids
-from cilia.localcluster.state import load_state
+from cilia.cli.localcluster.procfs import marked_pids
+from cilia.cli.localcluster.state import load_state
 
 ADD_PODS: Final = """
 import sys
@@ -34,7 +34,7 @@ def idle_cluster(tree: Path, name: str, *flags: str) -> Iterator[str]:
         environment = os.environ | {"PYTHONPATH": str(tree)}
         subprocess.run((sys.executable, *arguments), cwd=tree, env=environment, stdout=subprocess.DEVNULL, check=True)
 
-    command = ("-m", "cilia.commands.cli", "cluster")
+    command = ("-m", "cilia.cli.commands.cli", "cluster")
     run_python(*command, "up", "--name", name, *flags)
     try:
         run_python("-c", ADD_PODS, name)

@@ -8,7 +8,7 @@ from contextlib import suppress
 from dataclasses import dataclass
 from pathlib import Path
 
-from cilia.localcluster.procfs import cpu_seconds, resident_bytes
+from cilia.cli.localcluster.procfs import cpu_seconds, resident_bytes
 
 
 @dataclass(slots=True)

@@ -20,15 +20,15 @@ from bench.kubernetes.population import policy
 from bench.policy_nodes import PAUSE_SECONDS, own_cluster
 from bench.report import Figure, summarize
 from cilia.bus import Bus, BusConfig, connect_bus
+from cilia.cli.localcluster.cluster import LocalCluster
+from cilia.cli.localcluster.layout import netns_path
 from cilia.contracts.ids import Revision
 from cilia.contracts.keys import Keys
 from cilia.contracts.policies import ApplyPolicies, PoliciesChanged
 from cilia.contracts.realisation import Realised, WaitRealised
-from cilia.kvstore import EtcdConfig, connect_kvstore
-from cilia.kvstore.watch import Batch
-from cilia.localcluster.cluster import LocalCluster
-from cilia.localcluster.layout import netns_path
-from cilia.net.netns import enter
+from cilia.runtime.net.netns import enter
+from cilia.store.kvstore import EtcdConfig, connect_kvstore
+from cilia.store.kvstore.watch import Batch
 from laboratory.kubernetes.apiserver import start_apiserver
 from laboratory.kubernetes.binaries import NoKubernetes, find_binaries
 from laboratory.kubernetes.fake_api.objects import namespace

@@ -14,9 +14,9 @@ from typing import Final
 from bench.kubernetes.population import PODS_OF_NODE, REPLICAS, pods, policies
 from bench.report import Figure, summarize
 from bench.stage import open_stage
+from cilia.cli.localcluster.procfs import resident_bytes
 from cilia.contracts.keys import Keys
 from cilia.contracts.workloads import WORKLOADS
-from cilia.localcluster.procfs import resident_bytes
 from cilia.table.subscriber import TableSubscriber
 from laboratory.kubernetes.agents import agent
 from laboratory.kubernetes.fake_api.objects import node

@@ -31,16 +31,16 @@ from bench.scale.population import SimulatedPod, node_name
 from bench.scale.rows import node_row
 from cilia.bus import BusConfig, open_bus
 from cilia.contracts.ids import Incarnation
-from cilia.diagnostics.logs import LogConfig, open_logs
-from cilia.diagnostics.metrics import Metrics, rss_bytes
-from cilia.process.lifecycle import supervise
+from cilia.runtime.diagnostics.logs import LogConfig, open_logs
+from cilia.runtime.diagnostics.metrics import Metrics, rss_bytes
+from cilia.runtime.process.lifecycle import supervise
 from laboratory.simulation.kernel.node import MemoryNode
 from services.agent.__main__ import open_subsystems
-from services.agent.config import Config
-from services.agent.monitoring.node_health.settings import HealthConfig
-from services.agent.network.node.subsystem import NodeSubsystem
-from services.agent.pods.endpoint.subsystem import EndpointSubsystem
-from services.agent.subsystem import Subsystem, merge_loops
+from services.agent.base.config import Config
+from services.agent.base.subsystem import Subsystem, merge_loops
+from services.agent.core.endpoint.subsystem import EndpointSubsystem
+from services.agent.core.node.subsystem import NodeSubsystem
+from services.agent.features.node_health.settings import HealthConfig
 
 T = TypeVar("T", bound=Subsystem)
 

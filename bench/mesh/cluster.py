@@ -25,7 +25,7 @@ from cilia.contracts.mesh import Reach, Remote
 from cilia.contracts.mesh_service import Connect, MeshReport
 from cilia.contracts.messages import Empty, Message, Revised
 from cilia.contracts.policies import ApplyPolicies, PoliciesChanged
-from cilia.errors import Unavailable
+from cilia.runtime.errors import Unavailable
 from laboratory.programs.services import Harness
 
 T = TypeVar("T", bound=Message)

@@ -14,7 +14,7 @@ from bench.mesh.progress import tell
 from bench.report import Figure, summarize
 from bench.scale.population import PROBES
 from bench.traffic import TrafficPath, compiled_generator
-from cilia.localcluster.layout import netns_path
+from cilia.cli.localcluster.layout import netns_path
 from laboratory.mesh import LocalMesh
 from laboratory.policies import Policies
 from laboratory.rounds import Rounds

@@ -14,7 +14,7 @@ from bench.mesh.population import Population
 from bench.mesh.servers import ETCD_SECONDS
 from bench.scale.pacing import due, running
 from cilia.contracts.mesh import Remote
-from cilia.kvstore import Etcd, EtcdConfig, connect_kvstore
+from cilia.store.kvstore import Etcd, EtcdConfig, connect_kvstore
 from laboratory.programs.servers import start_etcd
 
 ETCDS_PER_CORE: Final = 4

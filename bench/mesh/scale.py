@@ -22,11 +22,11 @@ from bench.mesh.population import Population
 from bench.mesh.progress import tell
 from bench.report import Figure, summarize
 from bench.scale.population import PROBES, Size
+from cilia.cli.localcluster.procfs import cpu_seconds, resident_bytes
 from cilia.contracts.agent import AgentStatus
 from cilia.contracts.ids import EndpointId
 from cilia.contracts.keys import Keys
 from cilia.contracts.messages import Empty
-from cilia.localcluster.procfs import cpu_seconds, resident_bytes
 
 GROWING: Final = ("mesh", "identity", "policy")
 """The components whose state grows with each remote cluster."""

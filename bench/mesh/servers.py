@@ -13,9 +13,8 @@ from urllib.error import URLError
 from bench.scale.monitor import Monitor, fetch
 from bench.stage import LARGE_POOL
 from cilia.bus import BusConfig, connect_bus
-from cilia.kvstore import EtcdConfig, connect_kvstore
-from cilia.localcluster.cluster import NO_SERVICE_SETTINGS
-from cilia.localcluster.processes import (
+from cilia.cli.localcluster.cluster import NO_SERVICE_SETTINGS
+from cilia.cli.localcluster.processes import (
     MAX_PAYLOAD_BYTES,
     MAX_REQUEST_BYTES,
     MAX_TXN_OPS,
@@ -23,6 +22,7 @@ from cilia.localcluster.processes import (
     SERVICES,
     ServiceSettings,
 )
+from cilia.store.kvstore import EtcdConfig, connect_kvstore
 from laboratory.programs.servers import Server, free_port, start_etcd, start_nats
 from laboratory.programs.services import Harness
 

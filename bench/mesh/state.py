@@ -9,13 +9,13 @@ from msgspec.structs import replace
 from bench.scale.population import SimulatedPod
 from bench.scale.rows import address_of, block_of
 from cilia.contracts.ids import EndpointId, Incarnation
-from cilia.net.netns import netns_cookie
+from cilia.runtime.net.netns import netns_cookie
 from laboratory.simulation.kernel.devices import MTU_BYTES
 from laboratory.simulation.kernel.node import MemoryNode
-from services.agent.network.node.registration import MEMBERSHIP_FILE, SavedRegistration, write_membership
-from services.agent.pods.endpoint.records import PodRecords
-from services.agent.pods.endpoint.stages import desired_link
-from services.agent.pods.endpoint.store import Pod
+from services.agent.core.endpoint.records import PodRecords
+from services.agent.core.endpoint.stages import desired_link
+from services.agent.core.endpoint.store import Pod
+from services.agent.core.node.registration import MEMBERSHIP_FILE, SavedRegistration, write_membership
 
 NETNS: Final = Path("/proc/self/ns/net")
 

@@ -23,12 +23,12 @@ from bench.scale.phases import Phases, say
 from bench.scale.scenario import BRIEF, LEAN, LEAN_PARTS, PARTS, THOROUGH, Scenario
 from bench.scale.workload import FULL_NODES, MAX_NODES, Workload
 from cilia.bus import BusConfig, connect_bus
+from cilia.cli.localcluster.cluster import LocalCluster
+from cilia.cli.localcluster.discovery import require_root
+from cilia.cli.localcluster.processes import MAX_REQUEST_BYTES, MAX_TXN_OPS
 from cilia.contracts.principals import Role
-from cilia.errors import Failure
-from cilia.kvstore import EtcdConfig, connect_kvstore
-from cilia.localcluster.cluster import LocalCluster
-from cilia.localcluster.discovery import require_root
-from cilia.localcluster.processes import MAX_REQUEST_BYTES, MAX_TXN_OPS
+from cilia.runtime.errors import Failure
+from cilia.store.kvstore import EtcdConfig, connect_kvstore
 
 DEFAULT_NODES: Final = FULL_NODES // 5
 QUICK_NODES: Final = FULL_NODES // 50

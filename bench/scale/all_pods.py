@@ -18,9 +18,9 @@ from bench.scale.enforcement import (
 from bench.scale.phases import Figures, figure
 from bench.scale.population import PROBES
 from bench.scale.workload import DEPLOYMENTS
+from cilia.cli.localcluster.pod import Pod
 from cilia.contracts.ids import Identity, Revision
 from cilia.contracts.realisation import POLICY_KNOWN, WaitKnown
-from cilia.localcluster.pod import Pod
 from services.policy.config import Config
 from services.policy.resolution.layout import layout_key, shared_epoch
 

@@ -28,7 +28,7 @@ from cilia.contracts.messages import Revised
 from cilia.contracts.realisation import Realised, WaitKnown
 from cilia.contracts.subjects import EVERY_SHARD
 from cilia.contracts.tables import ADDRESSES, RESOLVED
-from cilia.errors import Failure
+from cilia.runtime.errors import Failure
 
 MAX_IN_FLIGHT: Final = 128
 """If the machine cannot carry the rate, replacements beyond this number are skipped."""

@@ -19,21 +19,21 @@ from bench.scale.monitor import Monitor
 from bench.scale.population import SimulatedPod
 from bench.scale.workload import REAL_NODES, Workload
 from cilia.bus import Bus
+from cilia.cli.localcluster import processes
+from cilia.cli.localcluster.cluster import LocalCluster
+from cilia.cli.localcluster.health import find_problem
+from cilia.cli.localcluster.layout import Families, Layout, node_names
+from cilia.cli.localcluster.namespaces import ip
+from cilia.cli.localcluster.pod import Pod
+from cilia.cli.localcluster.procfs import cpu_seconds, is_running
 from cilia.contracts.agent import AgentStatus, LoopName
 from cilia.contracts.keys import Keys
 from cilia.contracts.labels import is_platform_key
 from cilia.contracts.messages import Empty
 from cilia.contracts.principals import Principal, Role
-from cilia.kvstore import Etcd
-from cilia.localcluster import processes
-from cilia.localcluster.cluster import LocalCluster
-from cilia.localcluster.health import find_problem
-from cilia.localcluster.layout import Families, Layout, node_names
-from cilia.localcluster.namespaces import ip
-from cilia.localcluster.pod import Pod
-from cilia.localcluster.procfs import cpu_seconds, is_running
-from cilia.net.tls import Credentials
-from cilia.pki.directory import NATS_CONFIG, PkiDirectory
+from cilia.runtime.net.tls import Credentials
+from cilia.runtime.pki.directory import NATS_CONFIG, PkiDirectory
+from cilia.store.kvstore import Etcd
 
 NAME: Final = "benchscale"
 NODES: Final = node_names(REAL_NODES)

@@ -14,7 +14,7 @@ from bench.scale.phases import Figures, figure
 from bench.scale.population import node_name
 from bench.scale.simulated_agents import SimulatedAgents
 from bench.scale.workload import REAL_NODES, service
-from cilia.localcluster.programs import local_environment
+from cilia.cli.localcluster.programs import local_environment
 
 RUNS: Final = 3
 COMMAND_SECONDS: Final = 60.0
@@ -24,7 +24,7 @@ _ports = count(1000)
 
 async def time_command(name: str, words: Sequence[str], inputs: Sequence[str] = ("",) * RUNS) -> Figures:
     """Run a command once for each standard input. The note is the first line of its output."""
-    command = (sys.executable, "-m", "cilia.commands.cli", "--cluster", NAME, *words)
+    command = (sys.executable, "-m", "cilia.cli.commands.cli", "--cluster", NAME, *words)
     wall, cpu, line = [], [], ""
     for text in inputs:
         began, before = time.monotonic(), _children_cpu_seconds()

@@ -7,10 +7,10 @@ from typing import Final
 
 from bench.scale.cluster import Cluster, PhaseFailed
 from bench.scale.phases import Figures, figure
+from cilia.cli.localcluster.processes import SERVICES
 from cilia.contracts.messages import Empty
 from cilia.contracts.replicas import ReplicaStatus
-from cilia.errors import Refused, Unavailable
-from cilia.localcluster.processes import SERVICES
+from cilia.runtime.errors import Refused, Unavailable
 
 POLL_SECONDS: Final = 0.05
 

@@ -18,8 +18,8 @@ from bench.scale.pacing import STEP_SECONDS, running
 from bench.scale.phases import Figures, figure
 from bench.scale.population import PROBES, SimulatedPod, namespace_name, node_name
 from bench.scale.workload import NODE_PODS
+from cilia.cli.localcluster.processes import FIRST_HEALTH_PORT, HEALTH_FLAG
 from cilia.contracts.workloads import WORKLOADS
-from cilia.localcluster.processes import FIRST_HEALTH_PORT, HEALTH_FLAG
 from cilia.table.subscriber import TableSubscriber
 from laboratory.kubernetes.fake_api.objects import namespace, node
 from laboratory.kubernetes.fake_api.server import Call, FakeApiServer

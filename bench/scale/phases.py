@@ -12,7 +12,7 @@ from typing import Final
 from msgspec.structs import replace
 
 from bench.report import Figure, summarize
-from cilia.concurrency.cancellation import cancel_all
+from cilia.runtime.concurrency.cancellation import cancel_all
 
 Figures = AsyncIterator[Figure]
 PHASE_SECONDS: Final = 240.0

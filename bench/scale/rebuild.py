@@ -12,14 +12,14 @@ from bench.scale.phases import Figures, figure
 from bench.scale.population import node_name
 from bench.scale.rows import endpoint_row, node_row
 from bench.scale.simulated_agents import SimulatedAgents
+from cilia.cli.localcluster.processes import SERVICES, authorize_etcd
 from cilia.client.session import Session
 from cilia.contracts.identity_service import IDENTITY_REPUBLISH, RepublishEndpoints
 from cilia.contracts.ipam import IPAM_REGISTER, RegisterNode
 from cilia.contracts.messages import Empty
 from cilia.contracts.replicas import REPLICA_STATUS
-from cilia.errors import Failure
-from cilia.localcluster.processes import SERVICES, authorize_etcd
-from cilia.replica.rebuild import begin_recovery
+from cilia.runtime.errors import Failure
+from cilia.store.replica.rebuild import begin_recovery
 from services.identity.republication import MAX_CONCURRENT
 from services.kubernetes.saved.choice import SavedKeys
 

@@ -30,7 +30,7 @@ from bench.scale.rebuild import Rebuild
 from bench.scale.servers import form_nats_cluster
 from bench.scale.simulated_agents import SimulatedAgents
 from bench.scale.storms.phases import Storms
-from cilia.localcluster.processes import SERVICES
+from cilia.cli.localcluster.processes import SERVICES
 
 PARTS: Final = ("kubernetes", "policy", "commands", "churn", "restart", "faults", "all-pods", "storms")
 LEAN_PARTS: Final = ("policy", "commands", "churn")

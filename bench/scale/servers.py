@@ -11,9 +11,9 @@ from bench.scale.monitor import Monitor, fetch
 from bench.scale.phases import Figures, figure
 from bench.scale.population import node_name
 from bench.scale.workload import REAL_NODES
+from cilia.cli.localcluster.layout import Layout
 from cilia.contracts.principals import Principal, Role
-from cilia.localcluster.layout import Layout
-from cilia.pki.directory import HANDSHAKE_SECONDS, PkiDirectory
+from cilia.runtime.pki.directory import HANDSHAKE_SECONDS, PkiDirectory
 
 CLIENT_PORTS: Final = (4222, 4223, 4224)
 ROUTE_PORTS: Final = (6222, 6223, 6224)

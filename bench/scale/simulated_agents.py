@@ -20,7 +20,7 @@ from cilia.bus import Bus
 from cilia.contracts.ids import Incarnation
 from cilia.contracts.messages import Empty, Reply
 from cilia.contracts.recovery import AGENT_RECOVERY, NodeRecovery
-from cilia.errors import Unavailable
+from cilia.runtime.errors import Unavailable
 
 MODEL: Final = NODES[0]
 BEAT_SECONDS: Final = 9.0

@@ -19,7 +19,7 @@ from cilia.contracts.loadbalancer import ApplyServices, ServicesChanged
 from cilia.contracts.messages import Empty
 from cilia.contracts.policies import ApplyPolicies, PoliciesChanged
 from cilia.contracts.tables import Node
-from cilia.errors import Failure
+from cilia.runtime.errors import Failure
 
 DOCUMENTS_PER_CHANGE: Final = 500
 APPLY_SECONDS: Final = 60.0

@@ -19,8 +19,8 @@ from bench.report import Figure
 from bench.services.population import PORT, Numbered
 from bench.services.scale import fill
 from bench.traffic import TrafficPath, compiled_generator
-from cilia.localcluster.cluster import LocalCluster
-from cilia.localcluster.layout import netns_path
+from cilia.cli.localcluster.cluster import LocalCluster
+from cilia.cli.localcluster.layout import netns_path
 from laboratory.balancing.manifests import NAMESPACE
 from laboratory.policies import Policies
 from laboratory.rounds import Rounds

@@ -11,7 +11,7 @@ from contextlib import AbstractContextManager, ExitStack, closing
 from typing import Final
 
 from bench.report import Figure, summarize
-from cilia.localcluster.cluster import LocalCluster
+from cilia.cli.localcluster.cluster import LocalCluster
 from laboratory.balancing.clients import Target, ask
 from laboratory.balancing.manifests import PORT
 from laboratory.balancing.segment import Segment

@@ -15,7 +15,7 @@ from typing import Final
 from bench.plain import SERVER, address, plain_routing
 from bench.services.population import PORT, Numbered
 from bench.traffic import TrafficPath
-from cilia.localcluster.layout import Layout, netns_path
+from cilia.cli.localcluster.layout import Layout, netns_path
 
 PODS: Final = "10.9.0.0/24"
 MARK: Final = "0x4000"

@@ -23,8 +23,8 @@ from bench.services.population import numbered
 from bench.services.replay import Replay, loaded_replay
 from cilia.abi import maps
 from cilia.contracts.services import ServicePort
-from cilia.datapath.objects import OBJECTS_DIR, load
-from cilia.datapath.programs import RunResult
+from cilia.kernel.datapath.objects import OBJECTS_DIR, load
+from cilia.kernel.datapath.programs import RunResult
 from laboratory.datapath.edge import OWN_MAC, ROUTER_MAC, Edge, framed, wired
 from laboratory.datapath.rig import NODE, TC_ACT_REDIRECT, A, B, Node, Pod, R, W, node
 from laboratory.rounds import Rounds, ratios

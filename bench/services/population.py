@@ -8,7 +8,7 @@ from typing import Final, NamedTuple
 from cilia.contracts.services import ServicePort, ServiceType
 from laboratory.balancing.manifests import NAMESPACE, Manifest, service
 from laboratory.service_maps import service_view
-from services.agent.lb.balancer.directory import ServiceView
+from services.agent.core.balancer.directory import ServiceView
 
 PORT: Final = 20_100
 """Port of frontends and backends; traffic without a service has another."""

@@ -14,15 +14,15 @@ from bench.report import Figure, summarize
 from bench.services.kube_proxy import RIVALS, kube_proxy
 from bench.services.population import Numbered, numbered
 from cilia.abi import maps
+from cilia.cli.localcluster.layout import Layout
 from cilia.contracts.services import Backend, BackendKey, Service
-from cilia.datapath.objects import LoadedObject
-from cilia.localcluster.layout import Layout
+from cilia.kernel.datapath.objects import LoadedObject
 from laboratory.datapath.rig import empty, node
 from laboratory.rounds import Rounds
 from laboratory.service_maps import HERE
-from services.agent.lb.balancer.directory import ServiceDirectory
-from services.agent.lb.balancer.maps import ServiceMaps
-from services.agent.lb.balancer.reconciler import ServiceReconciler
+from services.agent.core.balancer.directory import ServiceDirectory
+from services.agent.core.balancer.maps import ServiceMaps
+from services.agent.core.balancer.reconciler import ServiceReconciler
 
 SERVICES, BACKENDS = 1000, 10
 NAME: Final = f"services.program_{SERVICES}x{BACKENDS}"

@@ -7,10 +7,10 @@ from typing import Final
 
 from bench.programs import REPEAT, compiled
 from cilia.abi.codec import U32
-from cilia.datapath.errors import MapError
-from cilia.datapath.objects import LoadedObject, load
-from cilia.datapath.programs import Program, RunResult, skb_context
-from cilia.datapath.raw_map import RawMap
+from cilia.kernel.datapath.errors import MapError
+from cilia.kernel.datapath.objects import LoadedObject, load
+from cilia.kernel.datapath.programs import Program, RunResult, skb_context
+from cilia.kernel.datapath.raw_map import RawMap
 
 FRAME_BYTES: Final = 64
 

@@ -13,13 +13,13 @@ from bench.report import Figure, summarize
 from bench.services import programming
 from bench.services.population import Numbered, numbered
 from cilia.abi import maps
+from cilia.cli.localcluster.cluster import LocalCluster
+from cilia.cli.localcluster.procfs import cpu_seconds, resident_bytes
 from cilia.client.session import Session
 from cilia.contracts.loadbalancer import ApplyServices, ServicesChanged
 from cilia.contracts.realisation import Realised, WaitRealised
 from cilia.contracts.services import AGENT_IDS
-from cilia.datapath.maps import Map
-from cilia.localcluster.cluster import LocalCluster
-from cilia.localcluster.procfs import cpu_seconds, resident_bytes
+from cilia.kernel.datapath.maps import Map
 from laboratory.balancing.control import Services, text_of
 from laboratory.balancing.manifests import NAMESPACE
 from laboratory.wait import PATIENCE_SECONDS, block_until

@@ -17,9 +17,9 @@ from bench.services.population import PORT, Numbered, numbered
 from bench.services.scale import fill
 from bench.traffic import Generator, TrafficPath, compiled_generator
 from cilia.abi import maps
-from cilia.datapath.table import Table
-from cilia.localcluster.cluster import LocalCluster
-from cilia.localcluster.layout import Layout, netns_path
+from cilia.cli.localcluster.cluster import LocalCluster
+from cilia.cli.localcluster.layout import Layout, netns_path
+from cilia.kernel.datapath.table import Table
 from laboratory.balancing.manifests import NAMESPACE
 from laboratory.rounds import Rounds
 

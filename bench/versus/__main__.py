@@ -19,7 +19,7 @@ from bench.versus.footprint import measure_idle
 from bench.versus.packets import measure_lookups, measure_traffic
 from bench.versus.rows import Comparison
 from bench.versus.scene import Scene
-from cilia.errors import Failure
+from cilia.runtime.errors import Failure
 from laboratory.cilium.node import check_directory
 
 PARTS: Final = {

@@ -15,11 +15,11 @@ from bench.versus.manifests import group_policy
 from bench.versus.rows import Comparison, row
 from bench.versus.scene import Scene
 from bench.versus.side import FAR, NEAR, NotComparable, Side
-from cilia.localcluster.layout import netns_path
-from cilia.localcluster.machine import Machine
-from cilia.localcluster.namespaces import delete_namespace
-from cilia.net.netns import inside
-from cilia.net.readiness import readable
+from cilia.cli.localcluster.layout import netns_path
+from cilia.cli.localcluster.machine import Machine
+from cilia.cli.localcluster.namespaces import delete_namespace
+from cilia.runtime.net.netns import inside
+from cilia.runtime.net.readiness import readable
 from laboratory.wait import block_until
 
 POD_ROUNDS: Final = 20

@@ -10,12 +10,12 @@ from bench.idle.clusters import find_processes
 from bench.versus.side import FAR, NEAR, NODES, PolicyWriter, Side, node_cgroups
 from cilia import find_commit
 from cilia.bus import BusConfig, connect_bus
+from cilia.cli.localcluster import agent_client, processes
+from cilia.cli.localcluster.cluster import STARTUP_SECONDS, LocalCluster
+from cilia.cli.localcluster.health import wait_until_healthy
+from cilia.cli.localcluster.layout import Families, netns_path
 from cilia.contracts.agent import AGENT_ENDPOINT_RELABEL, EndpointReference, RelabelEndpoint
 from cilia.contracts.policies import ApplyPolicies, PoliciesChanged
-from cilia.localcluster import agent_client, processes
-from cilia.localcluster.cluster import STARTUP_SECONDS, LocalCluster
-from cilia.localcluster.health import wait_until_healthy
-from cilia.localcluster.layout import Families, netns_path
 from laboratory.balancing.control import Services, text_of
 from laboratory.balancing.manifests import NAMESPACE, Manifest
 from laboratory.runtimes.plugin import Plugin, cilia_cni

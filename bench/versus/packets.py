@@ -15,8 +15,8 @@ from bench.versus.manifests import DOMAIN
 from bench.versus.rows import Comparison, row
 from bench.versus.scene import Scene
 from bench.versus.side import NEAR, NotComparable
-from cilia.localcluster.layout import netns_path
-from cilia.localcluster.machine import Machine
+from cilia.cli.localcluster.layout import netns_path
+from cilia.cli.localcluster.machine import Machine
 from laboratory.dns.servers import dnsmasq, inside
 from laboratory.runtimes.cgroups import joined
 

@@ -9,10 +9,10 @@ from typing import Final
 from bench.traffic import PORT
 from bench.versus.manifests import EGRESS_ONLY_PORT, INGRESS_ONLY_PORT, base_policies, cluster_ip, group_policy
 from bench.versus.side import FAR, NEAR, NotComparable, Side
-from cilia.localcluster.layout import netns_path
-from cilia.localcluster.machine import Machine
-from cilia.localcluster.namespaces import create_namespace
-from cilia.net.netns import inside
+from cilia.cli.localcluster.layout import netns_path
+from cilia.cli.localcluster.machine import Machine
+from cilia.cli.localcluster.namespaces import create_namespace
+from cilia.runtime.net.netns import inside
 from laboratory.balancing.manifests import NAMESPACE, Manifest
 from laboratory.runtimes.cgroups import joined
 from laboratory.runtimes.plugin import Answer

@@ -6,8 +6,8 @@ from contextlib import AbstractAsyncContextManager, ExitStack, contextmanager
 from pathlib import Path
 from typing import Final
 
-from cilia.errors import Failure
-from cilia.localcluster.layout import Layout
+from cilia.cli.localcluster.layout import Layout
+from cilia.runtime.errors import Failure
 from laboratory.balancing.manifests import Manifest
 from laboratory.runtimes.cgroups import new_cgroup
 from laboratory.runtimes.plugin import Plugin

@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: (GPL-2.0-only OR BSD-2-Clause) */
-/* Name patterns of policies, compiled to automata (cilia/dns/automaton.py).
+/* Name patterns of policies, compiled to automata (cilia/model/dns/automaton.py).
  *
  * DNS and toFQDNs rules are egress entries in cilia_policy, so they change atomically with the rest
  * of a policy. Their keys match no packet, so the programs of a release without such rules ignore

@@ -58,7 +58,7 @@ enum proxy_rule {
 	PROXY_RULE_AUDITED = 1,
 	/* IDs that differ only in these bits are versions of one listener. An open connection stays
 	 * on its version, which the agent keeps up to date
-	 * (services/agent/security/proxy/listeners.py). */
+	 * (services/agent/features/proxy/listeners.py). */
 	PROXY_RULE_VERSION = 0x7e,
 	/* Keys in cilia_dns_patterns: the bits of the rules with TLS or header actions, and the
 	 * listener that closes a connection for which no listener has all those rules. */

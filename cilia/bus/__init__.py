@@ -4,7 +4,7 @@ It is a thin layer over nats-py for publishing, subscribing, and typed requests 
 
 etcd is the source of truth and NATS only distributes its data, so repeating a request must be
 enough to recover from a lost message. A :class:`Bus` reconnects indefinitely, with short, jittered
-delays. cilia.rpc.calls implements the server side of requests.
+delays. cilia.bus.rpc.calls implements the server side of requests.
 """
 
 import cilia.bus.websocket  # noqa: F401

@@ -18,16 +18,16 @@ from cilia.bus.inline import subscribe_inline
 from cilia.bus.link import Link
 from cilia.bus.payload import address, read_reply, require_fit, with_patience, with_trace
 from cilia.bus.refusals import Refusals
-from cilia.concurrency.cancellation import cancellable
-from cilia.concurrency.deadline import check_deadline, seconds_left
-from cilia.concurrency.notify import Broadcast
 from cilia.contracts.calls import Call, Q, R
 from cilia.contracts.ids import NodeName
 from cilia.contracts.messages import Message
 from cilia.contracts.recovery import CHECKPOINT_HEADER, Checkpoint
 from cilia.contracts.subjects import Subjects
-from cilia.diagnostics.metrics import counter
-from cilia.errors import NoResponders, TooLarge, Unavailable
+from cilia.runtime.concurrency.cancellation import cancellable
+from cilia.runtime.concurrency.deadline import check_deadline, seconds_left
+from cilia.runtime.concurrency.notify import Broadcast
+from cilia.runtime.diagnostics.metrics import counter
+from cilia.runtime.errors import NoResponders, TooLarge, Unavailable
 
 log = logging.getLogger(__name__)
 

@@ -4,8 +4,8 @@ from pathlib import Path
 
 from msgspec import Struct
 
-from cilia.configuration.servers_file import open_servers
-from cilia.net.tls import TlsFiles, choose_credentials
+from cilia.runtime.configuration.servers_file import open_servers
+from cilia.runtime.net.tls import TlsFiles, choose_credentials
 
 
 class BusConfig(Struct, frozen=True, kw_only=True):

@@ -13,12 +13,12 @@ from cilia.bus.client import Bus
 from cilia.bus.config import BusConfig, authentication
 from cilia.bus.discovery import DiscoveringLink
 from cilia.bus.link import Link
-from cilia.concurrency.backoff import Backoff
-from cilia.concurrency.cancellation import cancel_all
-from cilia.configuration.servers_file import open_servers
 from cilia.contracts.names import LABEL_IN_WORDS, is_label
 from cilia.contracts.subjects import Subjects, inbox
-from cilia.errors import BadConfig, Unavailable
+from cilia.runtime.concurrency.backoff import Backoff
+from cilia.runtime.concurrency.cancellation import cancel_all
+from cilia.runtime.configuration.servers_file import open_servers
+from cilia.runtime.errors import BadConfig, Unavailable
 
 log = logging.getLogger(__name__)
 

@@ -13,10 +13,10 @@ from nats.aio.client import DEFAULT_BUFFER_SIZE, Srv
 from nats.aio.transport import TcpTransport
 
 from cilia.bus.link import Link
-from cilia.concurrency.cancellation import cancel_all
-from cilia.configuration.servers_file import ServersFile
-from cilia.net.dial import dial_first
-from cilia.net.tls import TlsFiles
+from cilia.runtime.concurrency.cancellation import cancel_all
+from cilia.runtime.configuration.servers_file import ServersFile
+from cilia.runtime.net.dial import dial_first
+from cilia.runtime.net.tls import TlsFiles
 
 
 class DiscoveringLink(Link):

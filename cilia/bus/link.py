@@ -15,11 +15,11 @@ from nats.js.api import Header
 from nats.protocol.parser import PERMISSIONS_ERR
 
 from cilia.bus.spread import ReconnectSpread
-from cilia.concurrency.cancellation import cancellable
-from cilia.concurrency.lease_timing import wait_for_tick
-from cilia.errors import Unavailable
-from cilia.net.causes import CLOSED, TLS_ADVICE, describe_failure
-from cilia.net.tls import Credentials, TlsFiles
+from cilia.runtime.concurrency.cancellation import cancellable
+from cilia.runtime.concurrency.lease_timing import wait_for_tick
+from cilia.runtime.errors import Unavailable
+from cilia.runtime.net.causes import CLOSED, TLS_ADVICE, describe_failure
+from cilia.runtime.net.tls import Credentials, TlsFiles
 
 FAREWELL_SECONDS: Final = 1.0
 MAX_HANDSHAKE_SECONDS: Final = 8.0

@@ -8,8 +8,8 @@ import msgspec
 
 from cilia.contracts.messages import Message, NodeMessage, Problem, ProblemCode, Reply, SignedMessage
 from cilia.contracts.names import LABEL_IN_WORDS, is_label
-from cilia.diagnostics.telemetry import TRACEPARENT, traceparent
-from cilia.errors import Refused, TooLarge, Unavailable
+from cilia.runtime.diagnostics.telemetry import TRACEPARENT, traceparent
+from cilia.runtime.errors import Refused, TooLarge, Unavailable
 
 R = TypeVar("R")
 

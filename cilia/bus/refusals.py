@@ -12,7 +12,7 @@ from contextlib import asynccontextmanager
 from typing import Final
 
 from cilia.contracts.messages import Problem, ProblemCode
-from cilia.errors import Refused
+from cilia.runtime.errors import Refused
 
 _REFUSAL_RE: Final = re.compile(r'permissions violation for (publish|subscription) to "([^"]+)"')
 """Matches nats-server's error text, which nats-py converts to lower case."""

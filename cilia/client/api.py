@@ -17,7 +17,6 @@ from msgspec.structs import replace
 from cilia.bus import Bus, BusConfig, connect_bus
 from cilia.client.documents import split_by_owner
 from cilia.client.session import CHANGE_SECONDS
-from cilia.concurrency.backoff import Backoff
 from cilia.contracts.calls import Call
 from cilia.contracts.flow_events import Flow, FlowFilter, ObserveFlows
 from cilia.contracts.loadbalancer import LOADBALANCER_APPLY, ApplyServices, ServicesChanged
@@ -25,10 +24,11 @@ from cilia.contracts.messages import ProblemCode
 from cilia.contracts.policies import POLICY_APPLY, ApplyPolicies, PoliciesChanged, PolicyChange
 from cilia.contracts.realisation import LOADBALANCER_WAIT, POLICY_WAIT, SERVICE_KEYS, Realised, WaitRealised
 from cilia.contracts.watches import Item, Update, Watch
-from cilia.errors import BadConfig, BadInput, Failure, Refused, Unavailable
+from cilia.flows.relay.live import observe
 from cilia.flows.selection import Selection, size_problem
-from cilia.net.identify import identify
-from cilia.relay.live import observe
+from cilia.runtime.concurrency.backoff import Backoff
+from cilia.runtime.errors import BadConfig, BadInput, Failure, Refused, Unavailable
+from cilia.runtime.net.identify import identify
 
 __all__ = ["Applied", "BadConfig", "BadInput", "Client", "Failure", "NotEnforced", "Refused", "Unavailable", "connect"]
 

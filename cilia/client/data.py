@@ -41,6 +41,6 @@ def _dump_fields(name: str, value: Any) -> Iterator[tuple[str, Any]]:
 
 def dump_yaml(data: Any) -> str:
     """Return plain data as YAML."""
-    from cilia.text.yaml_writer import write_yaml  # takes 20 ms, and most commands print no YAML
+    from cilia.runtime.text.yaml_writer import write_yaml  # takes 20 ms, and most commands print no YAML
 
     return write_yaml(data)

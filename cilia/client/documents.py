@@ -2,11 +2,11 @@
 
 import logging
 
-from cilia.balancing.manifests import ServiceManifests
 from cilia.contracts.kinds import KINDS, kind_of
-from cilia.errors import BadInput
-from cilia.policy.language.documents import Field
-from cilia.policy.language.manifests import Manifests, PolicyManifests
+from cilia.manifests.documents import Field
+from cilia.model.balancing.manifests import ServiceManifests
+from cilia.model.policy.language.manifests import Manifests, PolicyManifests
+from cilia.runtime.errors import BadInput
 
 log = logging.getLogger(__name__)
 

@@ -7,8 +7,8 @@ from cilia.client.flows.descriptions import with_port
 from cilia.contracts.explanations import Criterion, Explained, Mismatch, Side, TierStep, VerdictReason
 from cilia.contracts.names import display_key
 from cilia.contracts.networks import is_network_key
-from cilia.policy.engine.rules import Authentication, Tier
-from cilia.policy.observed.flows import with_names
+from cilia.model.policy.engine.rules import Authentication, Tier
+from cilia.model.policy.observed.flows import with_names
 
 
 def describe_explanation(explained: Explained) -> Iterator[str]:

@@ -10,7 +10,7 @@ from cilia.client.session import READ_SECONDS, Session
 from cilia.contracts.flows import RecordedFlow
 from cilia.contracts.host_policy import AGENT_HOST_FIREWALL, POLICY_HOSTS, Host, HostFirewall, InspectHost, ListHosts
 from cilia.contracts.ids import NodeName
-from cilia.errors import Failure, NoResponders
+from cilia.runtime.errors import Failure, NoResponders
 
 MAX_INSPECTED: Final = 50
 """Number of agents that one command asks for their sockets."""

@@ -7,7 +7,7 @@ from cilia.client.session import Session
 from cilia.contracts.calls import Call, Q, R
 from cilia.contracts.mesh_service import MESH_SURVEY, MeshReport, RemoteReport
 from cilia.contracts.messages import Empty, Problem, ProblemCode
-from cilia.errors import Failure, NoResponders, Refused, Unavailable
+from cilia.runtime.errors import Failure, NoResponders, Refused, Unavailable
 
 MAX_ATTEMPTS: Final = 5
 DELAY_SECONDS: Final = 1.0

@@ -13,14 +13,14 @@ from dataclasses import dataclass
 from typing import Final, NamedTuple
 
 from cilia.contracts.policies import NodeForecast
-from cilia.errors import Refused
-from cilia.policy.errors import BadPolicy
-from cilia.policy.language.documents import Value
-from cilia.policy.language.left_out import REDUCED_FROM, read_annotation
-from cilia.policy.language.objects import write_json
-from cilia.policy.language.parse import parse_policies
-from cilia.policy.reduction.outline import Outline, digest_of, outline_of
-from cilia.policy.reduction.rules import FORM_COUNT, Form
+from cilia.manifests.documents import Value
+from cilia.manifests.errors import BadPolicy
+from cilia.manifests.objects import write_json
+from cilia.model.policy.language.left_out import REDUCED_FROM, read_annotation
+from cilia.model.policy.language.parse import parse_policies
+from cilia.model.policy.reduction.outline import Outline, digest_of, outline_of
+from cilia.model.policy.reduction.rules import FORM_COUNT, Form
+from cilia.runtime.errors import Refused
 
 _MAX_DRY_RUNS: Final = 24
 """Maximum number of dry runs for one step of the search."""

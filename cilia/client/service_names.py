@@ -5,7 +5,7 @@ from ipaddress import ip_address
 
 from cilia.client.session import Session
 from cilia.contracts.services import SERVICES, Service, shard_of
-from cilia.errors import Unknown
+from cilia.runtime.errors import Unknown
 
 NAME_HELP = "namespace/name, or a name in the -n namespace"
 

@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING, Final, TypeVar
 import msgspec
 
 from cilia.bus import Bus
+from cilia.bus.rpc.fanout import Fanout
 from cilia.client.reporter import LogReporter, Reporter
 from cilia.contracts.agent import EndpointReference
 from cilia.contracts.calls import Call, Q, R
@@ -20,9 +21,8 @@ from cilia.contracts.messages import Message
 from cilia.contracts.names import is_label
 from cilia.contracts.principals import ANONYMOUS
 from cilia.contracts.tables import ENDPOINTS, NODES, STALE_NODES, Endpoint, Node, Staleness, Table, with_agents
-from cilia.errors import BadInput, Failure, NoResponders, Refused, Unavailable, Unknown
-from cilia.relay.live import in_background, observe
-from cilia.rpc.fanout import Fanout
+from cilia.flows.relay.live import in_background, observe
+from cilia.runtime.errors import BadInput, Failure, NoResponders, Refused, Unavailable, Unknown
 from cilia.table.subscriber import ALL, TableSubscriber
 from cilia.table.wire import BLOCK_ROWS
 

@@ -41,7 +41,7 @@ class Call(Generic[Q, R]):
     callers: frozenset[Role] = frozenset()
 
     def handled_by(self, handler: Callable[[Q], Awaitable[R]]) -> dict[str, tuple[type[Any], Any]]:
-        """Return the call's entry for :data:`cilia.rpc.calls.Calls`."""
+        """Return the call's entry for :data:`cilia.bus.rpc.calls.Calls`."""
         return {self.name: (self.request, handler)}
 
     def of(self, component: str) -> "Call[Q, R]":

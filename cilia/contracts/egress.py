@@ -1,7 +1,7 @@
 """Egress gateway policies as agents receive them, and what each agent reports about them.
 
 The loadbalancer component resolves the gateways' node selectors. Each agent matches its own pods
-(:mod:`cilia.egress.matching`), so a new pod changes no row.
+(:mod:`cilia.model.egress.matching`), so a new pod changes no row.
 """
 
 from typing import ClassVar, Final

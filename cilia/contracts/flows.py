@@ -59,7 +59,8 @@ class DistinctFlow(Message, frozen=True, omit_defaults=True):
         query: If set, this counts DNS queries for a name, and the destination is the server. Names
             over the source's quota are counted as ``*.<parent domain>``, or as ``*``.
         is_nxdomain: The latest answer of the server to ``query`` was that the name does not exist.
-        request: If set, this counts HTTP requests or TLS connections (:mod:`cilia.proxy.quota`).
+        request: If set, this counts HTTP requests or TLS connections
+            (:mod:`cilia.model.http.quota`).
     """
 
     source: FlowPeer

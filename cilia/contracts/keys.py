@@ -324,7 +324,7 @@ class Keys:
         return f"{self.progress(service)}/restoring"
 
     def format_version(self, service: str) -> str:
-        """Key of the format version of a component's keys (:mod:`cilia.files.formats`).
+        """Key of the format version of a component's keys (:mod:`cilia.runtime.files.formats`).
 
         It is below the progress key, because the etcd roles of format version 2 permit that prefix.
         """

@@ -86,7 +86,9 @@ class Layer7Rule(_Part, frozen=True):
     http: tuple[HttpRule, ...] = ()
     """A request must match one of these. If there are none, the rule allows any content."""
     server_names: tuple[str, ...] = ()
-    """Normalised patterns (:mod:`cilia.dns.patterns`), one of which the server name must match."""
+    """Normalised patterns (:mod:`cilia.model.dns.patterns`), one of which the server name must
+    match.
+    """
     terminating: TlsContext | None = None
     originating: TlsContext | None = None
     fqdns: tuple[str, ...] = ()

@@ -131,7 +131,7 @@ class NodeForecast(Message, frozen=True):
     """Entries during the change, when the changed subjects' old and new entries coexist."""
     capacity: int
     name_states: int = 0
-    """Number of states of the node's DNS name matcher (:mod:`cilia.dns.automaton`) after the
+    """Number of states of the node's DNS name matcher (:mod:`cilia.model.dns.automaton`) after the
     change; 0 if the change does not affect the node's name patterns.
     """
     name_patterns: int = 0

@@ -15,7 +15,7 @@ TCP_PORTS: Final = (80, 8080)
 UDP_PORTS: Final = (53,)
 DNS_PORT: Final = 5300
 HTTP_PORT: Final = 8000
-"""Ports of the servers in :mod:`cilia.reach.applications`."""
+"""Ports of the servers in :mod:`cilia.kernel.reach.applications`."""
 
 
 class OpenProbe(Message, frozen=True):

@@ -2,8 +2,8 @@
 
 The shard SHARED_RULES has the specs with wide subjects. A *layered* subject's shard has its other
 specs and the row RULES_REFERENCE. An agent combines these two layers into policy map entries
-(cilia/policy/engine/combination.py), and programs none of their rows. A shard without the reference
-is complete. See docs/internals/shared-rules.md.
+(cilia/model/policy/engine/combination.py), and programs none of their rows. A shard without the
+reference is complete. See docs/internals/shared-rules.md.
 """
 
 from collections.abc import Mapping
@@ -51,7 +51,7 @@ def is_layered(rows: Mapping[PolicyKey, PolicyEntry]) -> bool:
 
 
 class Enforcement(Row, frozen=True):
-    """The cluster's settings that affect entries; see cilia/policy/engine/options.py."""
+    """The cluster's settings that affect entries; see cilia/model/policy/engine/options.py."""
 
     mode: str
     audit: bool
@@ -69,7 +69,7 @@ class LayeredSubject(Row, frozen=True):
 
 
 class SelectorText(Row, frozen=True):
-    """A selector by labels; see cilia/policy/engine/rules.py."""
+    """A selector by labels; see cilia/model/policy/engine/rules.py."""
 
     requirements: tuple[tuple[str, str, str, tuple[str, ...]], ...]
     clusters: str | None
@@ -90,7 +90,7 @@ class LayerSelector(Row, frozen=True):
 
 
 class LayerRule(Row, frozen=True):
-    """A rule; see cilia/policy/engine/rules.py."""
+    """A rule; see cilia/model/policy/engine/rules.py."""
 
     egress: bool
     deny: bool
@@ -108,7 +108,7 @@ class LayerRule(Row, frozen=True):
 
 
 class LayerSpec(Row, frozen=True):
-    """A spec with unmerged rules; see cilia/policy/engine/bound_specs.py."""
+    """A spec with unmerged rules; see cilia/model/policy/engine/bound_specs.py."""
 
     policy: str
     subject: tuple[tuple[bool, tuple[int, ...]], ...]

@@ -316,7 +316,8 @@ NETWORK_MARK: Final = PolicyKey(False, Identity(251), 0, 0, 0)
 """Key that no packet has. It shows that a subject's entries isolate its Docker networks."""
 
 NamePatterns = tuple[tuple[str, int], ...]
-"""Sorted, distinct name patterns (:mod:`cilia.dns.patterns`), each with its policy's cookie."""
+"""Sorted, distinct name patterns (:mod:`cilia.model.dns.patterns`), each with its policy's cookie.
+"""
 NO_NAMES: Final[NamePatterns] = ((".", 0),)
 """The patterns of a DNS rule that allows nothing, and only makes a pod learn from its lookups."""
 DOMAIN_NAMES_PROTOCOL: Final = DNS_PROTOCOLS[17]

@@ -1,6 +1,6 @@
 """Filters on a flow's policies and on a DNS answer's response code. No I/O.
 
-Like :mod:`cilia.proxy.flow_conditions`, they are sent as values of ``FlowFilter.headers``.
+Like :mod:`cilia.model.http.flow_conditions`, they are sent as values of ``FlowFilter.headers``.
 """
 
 import re
@@ -9,7 +9,7 @@ from typing import Final
 
 from cilia.contracts.flow_events import EgressVerdict, Flow
 from cilia.contracts.tables import policy_name
-from cilia.dns.message import Rcode
+from cilia.model.dns.message import Rcode
 
 PREFIXES: Final = ("policy=", "dns-rcode=")
 _RCODES: Final = {each.name: range(each, each + 1) for each in Rcode} | {"ERROR": range(1, 1 << 12)}

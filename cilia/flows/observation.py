@@ -11,8 +11,8 @@ from msgspec.structs import replace
 
 from cilia.bus import Bus
 from cilia.contracts.flow_events import FlowBatch, ObserveFlows
-from cilia.errors import Unavailable
 from cilia.flows.columns import pack_flows, unpack_flows
+from cilia.runtime.errors import Unavailable
 
 log = logging.getLogger(__name__)
 

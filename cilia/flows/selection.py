@@ -34,7 +34,7 @@ from cilia.contracts.labels import cluster_in
 from cilia.contracts.names import workload_of
 from cilia.contracts.protocols import protocol_name
 from cilia.flows.conditions import PREFIXES, compile_flow_condition
-from cilia.proxy.flow_conditions import compile_condition
+from cilia.model.http.flow_conditions import compile_condition
 
 MAX_VALUES: Final = 512
 _NAME_PATTERN: Final = re.compile(r"[a-z0-9_*-]+(\.[a-z0-9_*-]+)*")

@@ -12,20 +12,20 @@ from cilia.abi.enums import PolicyLimit
 from cilia.contracts.identities import Numbering, prefix_range
 from cilia.contracts.ids import Identity, NodeName
 from cilia.contracts.migration import MigrationFinding, Support
+from cilia.manifests.documents import Field
 from cilia.migration.conflicts import find_conflicts
 from cilia.migration.fields import source_of, subject_of
 from cilia.migration.parsed import parse_valid
 from cilia.migration.workloads import Workloads, implied_pod
-from cilia.name_capacity import NameCapacity, NodePatterns, TooManyNames
-from cilia.policy.engine.engine import Engine
-from cilia.policy.engine.events import IdentityPut, PolicyPut
-from cilia.policy.engine.layer7 import capacity_problem, listeners_in, standalone_entries
-from cilia.policy.engine.names import names_by_spec
-from cilia.policy.engine.options import Options
-from cilia.policy.engine.reserved import labels_of_prefix
-from cilia.policy.engine.rules import Policy
-from cilia.policy.language.documents import Field
-from cilia.policy.language.parse import KINDS, parse_object
+from cilia.model.name_capacity import NameCapacity, NodePatterns, TooManyNames
+from cilia.model.policy.engine.engine import Engine
+from cilia.model.policy.engine.events import IdentityPut, PolicyPut
+from cilia.model.policy.engine.layer7 import capacity_problem, listeners_in, standalone_entries
+from cilia.model.policy.engine.names import names_by_spec
+from cilia.model.policy.engine.options import Options
+from cilia.model.policy.engine.reserved import labels_of_prefix
+from cilia.model.policy.engine.rules import Policy
+from cilia.model.policy.language.parse import KINDS, parse_object
 
 
 def check_admission(

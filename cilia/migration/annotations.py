@@ -7,13 +7,13 @@ import re
 from collections.abc import Iterator
 from typing import Final
 
-from cilia.balancing.annotations import SERVICE_KEYS
 from cilia.contracts.migration import Support
 from cilia.contracts.workloads import DELEGATION_ANNOTATION, ROUTER_ANNOTATION
+from cilia.manifests.documents import Field
+from cilia.manifests.shared_kinds import NAMESPACE_ANNOTATION
 from cilia.migration.fields import mapping_at, text_at, walk
-from cilia.policy.language.documents import Field
-from cilia.policy.language.shared_kinds import NAMESPACE_ANNOTATION
-from cilia.policy.language.warnings import is_cilium_annotation
+from cilia.model.balancing.annotations import SERVICE_KEYS
+from cilia.model.policy.language.warnings import is_cilium_annotation
 
 Result = tuple[Support, str, Field]
 """The support of a field, and the reason."""

@@ -7,27 +7,27 @@ from typing import Any, Final
 
 from msgspec.structs import replace
 
-from cilia.allocation.allocator import allocate
-from cilia.allocation.catalog import Catalog, pool_with
-from cilia.allocation.draft import Draft
-from cilia.allocation.entry_counts import MAPS, check_capacity, required_entries
-from cilia.allocation.errors import BadObject, NoCapacity
-from cilia.allocation.networks import ALL_NETWORKS, RESERVED_PORTS, Networks, NetworkSettings, PodPool
-from cilia.allocation.node_ipam import describe_taken_port
-from cilia.allocation.pod_pools import AddressSpace, PoolConflict
-from cilia.balancing.parse import parse_object
-from cilia.concurrency.time_slice import run_sync
 from cilia.contracts.pod_pools import PodPoolSpec
 from cilia.contracts.redirects import RedirectSpec
 from cilia.contracts.service_objects import AnySpec, PoolSpec, ServiceObject, ServiceSpec
 from cilia.contracts.services import NODE_CLASS, ServiceType
 from cilia.contracts.tables import Pool
+from cilia.manifests.documents import Field
 from cilia.migration.fields import is_object, list_at, text_at
 from cilia.migration.parsed import parse_valid
 from cilia.migration.services import list_services
 from cilia.migration.workloads import Workloads, configured_pools, node_addresses, settings_in
-from cilia.net.spans import Span, family_of, int_to_ip, ip_to_int
-from cilia.policy.language.documents import Field
+from cilia.model.allocation.allocator import allocate
+from cilia.model.allocation.catalog import Catalog, pool_with
+from cilia.model.allocation.draft import Draft
+from cilia.model.allocation.entry_counts import MAPS, check_capacity, required_entries
+from cilia.model.allocation.errors import BadObject, NoCapacity
+from cilia.model.allocation.networks import ALL_NETWORKS, RESERVED_PORTS, Networks, NetworkSettings, PodPool
+from cilia.model.allocation.node_ipam import describe_taken_port
+from cilia.model.allocation.pod_pools import AddressSpace, PoolConflict
+from cilia.model.balancing.parse import parse_object
+from cilia.runtime.concurrency.time_slice import run_sync
+from cilia.runtime.net.spans import Span, family_of, int_to_ip, ip_to_int
 
 _PLACEHOLDERS: Final = {4: ip_to_int("255.0.0.0"), 6: ip_to_int("100::")}
 """Reserved addresses that stand for the ClusterIPs which the API server would assign."""

@@ -4,9 +4,9 @@ from collections.abc import Iterator
 
 from cilia.contracts.egress import EgressPolicySpec
 from cilia.contracts.migration import Support
+from cilia.manifests.documents import Field
 from cilia.migration.annotations import Result
 from cilia.migration.fields import child
-from cilia.policy.language.documents import Field
 
 
 def check_egress_policy(at: Field, spec: EgressPolicySpec) -> Iterator[Result]:

@@ -2,7 +2,7 @@
 
 from collections.abc import Iterator
 
-from cilia.policy.language.documents import Field, Value, join_path
+from cilia.manifests.documents import Field, Value, join_path
 
 
 def child(at: Field, *keys: str) -> Field:

@@ -19,17 +19,17 @@ from cilia.contracts.service_objects import ServiceSpec
 from cilia.contracts.service_parts import ServicePart
 from cilia.migration.fields import child, text_at
 from cilia.migration.workloads import Pod, Workloads, implied_pod
-from cilia.policy.engine.clusters import LocalScope, cluster_label
-from cilia.policy.engine.engine import Engine
-from cilia.policy.engine.events import PolicyPut, ServiceChanged
-from cilia.policy.engine.explicit_denials import Destination, deciding_specs, is_denied
-from cilia.policy.engine.options import Options
-from cilia.policy.engine.rules import Policy
-from cilia.policy.engine.selectors import ContainerPort, excludes_pods, make_peer, selects
-from cilia.policy.explain.evaluation import Evaluator
-from cilia.policy.explain.flow_ends import FlowEnd
-from cilia.policy.explain.packet import Packet
-from cilia.policy.explain.side_verdict import SideVerdict
+from cilia.model.policy.engine.clusters import LocalScope, cluster_label
+from cilia.model.policy.engine.engine import Engine
+from cilia.model.policy.engine.events import PolicyPut, ServiceChanged
+from cilia.model.policy.engine.explicit_denials import Destination, deciding_specs, is_denied
+from cilia.model.policy.engine.options import Options
+from cilia.model.policy.engine.rules import Policy
+from cilia.model.policy.engine.selectors import ContainerPort, excludes_pods, make_peer, selects
+from cilia.model.policy.explain.evaluation import Evaluator
+from cilia.model.policy.explain.flow_ends import FlowEnd
+from cilia.model.policy.explain.packet import Packet
+from cilia.model.policy.explain.side_verdict import SideVerdict
 
 _CILIUM_GATEWAY: Final = FlowEnd("ingress", make_peer(Identity(Reserved.INGRESS), frozenset({INGRESS})), False)
 _WORLD: Final = FlowEnd("world", make_peer(Identity(Reserved.WORLD), frozenset({INGRESS._replace(key="world")})), False)

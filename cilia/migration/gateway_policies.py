@@ -14,8 +14,8 @@ from cilia.contracts.gateways import GatewayKey, GatewayListener, GatewayPart
 from cilia.contracts.identities import FIRST_ALLOCATED, Reserved
 from cilia.contracts.ids import Identity
 from cilia.contracts.labels import DEFAULT_SOURCE, NAME_OF_NAMESPACE, NAMESPACE_LABELS
-from cilia.policy.engine.rules import Policy, PortRange, Rule, Selector, Spec
-from cilia.policy.engine.selectors import Peer, excludes_pods, make_peer, selects, tests_only_cluster
+from cilia.model.policy.engine.rules import Policy, PortRange, Rule, Selector, Spec
+from cilia.model.policy.engine.selectors import Peer, excludes_pods, make_peer, selects, tests_only_cluster
 
 _CILIUM_GATEWAY: Final = make_peer(Identity(Reserved.INGRESS), frozenset({INGRESS}))
 _DNS_PORT: Final = 53

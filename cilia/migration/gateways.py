@@ -3,13 +3,12 @@
 from collections.abc import Iterator, Mapping, Sequence
 from typing import Any, Final
 
-from cilia.balancing.parse import parse_object
 from cilia.contracts.gateways import CONTROLLER_NAME, GatewayObjectStatus
 from cilia.contracts.kinds import KINDS
 from cilia.contracts.migration import MigrationFinding, Support
-from cilia.gateway import objects as gateway
-from cilia.gateway.inputs import CLASS_NAME, INGRESS_CONTROLLER, GatewaySettings, PortFacts, SecretFacts, ServiceFacts
-from cilia.gateway.resolver import Resolver
+from cilia.manifests.documents import Field
+from cilia.manifests.errors import BadPolicy
+from cilia.manifests.texts import read_documents
 from cilia.migration.fields import child, is_object, list_at, mapping_at, source_of, subject_of, text_at
 from cilia.migration.gateway_flows import GatewayFlows
 from cilia.migration.gateway_policies import describe_gateway_differences, describe_unreadable_https
@@ -18,10 +17,18 @@ from cilia.migration.parsed import parse_valid
 from cilia.migration.services import check_service, list_services
 from cilia.migration.variables import describe_unresolved
 from cilia.migration.workloads import Workloads
-from cilia.policy.errors import BadPolicy
-from cilia.policy.language import parse as policies
-from cilia.policy.language.documents import Field
-from cilia.policy.language.texts import read_documents
+from cilia.model.balancing.parse import parse_object
+from cilia.model.gateway import objects as gateway
+from cilia.model.gateway.inputs import (
+    CLASS_NAME,
+    INGRESS_CONTROLLER,
+    GatewaySettings,
+    PortFacts,
+    SecretFacts,
+    ServiceFacts,
+)
+from cilia.model.gateway.resolver import Resolver
+from cilia.model.policy.language import parse as policies
 
 _Verdict = tuple[Support, str]
 _SWITCHES: Final = {"gateway": "gatewayAPI", "ingress": "ingressController"}

@@ -5,9 +5,9 @@ from typing import Final
 
 from cilia.contracts.kinds import REPLACED_KINDS
 from cilia.contracts.migration import CILIUM_STATE_KINDS, TETRAGON_KINDS, Support
+from cilia.manifests.documents import Field
 from cilia.migration.annotations import Result
 from cilia.migration.fields import is_object, list_at, text_at
-from cilia.policy.language.documents import Field
 
 _NO_ENVOY_TEXT: Final = "Cilia takes no raw configuration for Envoy, so its listeners and routes have no effect"
 _EFFECTS: Final = {

@@ -6,17 +6,17 @@ The kubernetes component applies the result, and ``cilia migrate check`` reports
 from collections.abc import Iterator, Mapping, Sequence
 from typing import Any, Final, NamedTuple
 
-from cilia.balancing.fields import read_selector_text
 from cilia.contracts.label_selectors import LabelSelector
 from cilia.contracts.migration import Support
 from cilia.contracts.node_config import OVERRIDABLE, Override
+from cilia.manifests.documents import Field
 from cilia.migration.annotations import Result
 from cilia.migration.fields import child, mapping_at, text_at
 from cilia.migration.values.convert import convert
 from cilia.migration.values.explain import NOTES, explain
 from cilia.migration.values.given import HelmValue, Installation
-from cilia.policy.language.documents import Field
-from cilia.text.lists import format_list
+from cilia.model.balancing.fields import read_selector_text
+from cilia.runtime.text.lists import format_list
 
 KIND: Final = "CiliumNodeConfig"
 _CHART_VALUES: Final = {

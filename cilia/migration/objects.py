@@ -8,12 +8,11 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from cilia.balancing import parse as balancing
-from cilia.balancing.warnings import object_warnings
 from cilia.contracts.egress import EgressPolicySpec
 from cilia.contracts.kinds import KINDS
 from cilia.contracts.migration import MigrationFinding, Support
-from cilia.dns.patterns import EVERY_NAME
+from cilia.manifests.documents import Field, describe_enforced_part
+from cilia.manifests.errors import BadPolicy
 from cilia.migration import node_config
 from cilia.migration.annotations import Result, check_annotations
 from cilia.migration.egress import check_egress_policy
@@ -22,14 +21,15 @@ from cilia.migration.gateways import is_gateway_object
 from cilia.migration.kinds import check_unparsed, group_of
 from cilia.migration.services import check_service
 from cilia.migration.variables import describe_unresolved
-from cilia.policy.engine.secret_scope import find_foreign_secret
-from cilia.policy.errors import BadPolicy
-from cilia.policy.language import parse as policies
-from cilia.policy.language.cilium import protects_traffic
-from cilia.policy.language.cluster_policy import KCNP
-from cilia.policy.language.documents import Field, describe_enforced_part
-from cilia.policy.language.name_warnings import ONLY_TCP_WARNING
-from cilia.policy.language.warnings import NO_EXEMPTION_TEXT, policy_warnings
+from cilia.model.balancing import parse as balancing
+from cilia.model.balancing.warnings import object_warnings
+from cilia.model.dns.patterns import EVERY_NAME
+from cilia.model.policy.engine.secret_scope import find_foreign_secret
+from cilia.model.policy.language import parse as policies
+from cilia.model.policy.language.cilium import protects_traffic
+from cilia.model.policy.language.cluster_policy import KCNP
+from cilia.model.policy.language.name_warnings import ONLY_TCP_WARNING
+from cilia.model.policy.language.warnings import NO_EXEMPTION_TEXT, policy_warnings
 
 _API_GROUPS: Final = {kind.group for kind in KINDS.values() if kind.is_imported}
 """Knative's Service and Calico's NetworkPolicy are in other groups."""

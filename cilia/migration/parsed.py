@@ -4,9 +4,9 @@ from collections.abc import Callable, Collection, Iterator, Sequence
 from contextlib import suppress
 from typing import TypeVar
 
+from cilia.manifests.documents import Field
+from cilia.manifests.errors import BadPolicy
 from cilia.migration.fields import text_at
-from cilia.policy.errors import BadPolicy
-from cilia.policy.language.documents import Field
 
 T = TypeVar("T")
 

@@ -7,8 +7,8 @@ from ipaddress import IPv4Network, IPv6Network, ip_network
 from typing import Final
 
 from cilia.contracts.migration import NETWORK_LABEL, MigrationProgress, NodeNetwork, NodeProgress
+from cilia.manifests.documents import Field
 from cilia.migration.fields import child, list_at, text_at, values_at
-from cilia.policy.language.documents import Field
 
 GUIDE: Final = "docs/guides/migration.md"
 KEEP_OFF: Final = {"key": NETWORK_LABEL, "operator": "NotIn", "values": [NodeNetwork.NONE, NodeNetwork.CILIA]}

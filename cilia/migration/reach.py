@@ -4,16 +4,16 @@ from collections.abc import Iterator, Mapping, Sequence
 from ipaddress import ip_network
 from typing import Any, Final
 
-from cilia.balancing import parse as balancing
 from cilia.contracts.migration import MigrationFinding, Support
 from cilia.contracts.pod_pools import PodPoolSpec
+from cilia.manifests.documents import Field
 from cilia.migration.fields import source_of, subject_of
 from cilia.migration.parsed import parse_valid
 from cilia.migration.workloads import configured_pools, node_addresses
-from cilia.policy.engine.rules import Block, Prefix, Rule, Spec, within
-from cilia.policy.engine.selectors import tests_only_cluster
-from cilia.policy.language import parse as policies
-from cilia.policy.language.documents import Field
+from cilia.model.balancing import parse as balancing
+from cilia.model.policy.engine.rules import Block, Prefix, Rule, Spec, within
+from cilia.model.policy.engine.selectors import tests_only_cluster
+from cilia.model.policy.language import parse as policies
 
 _USUAL_POD_NETWORK: Final = "10.244.0.0/16"
 

@@ -7,6 +7,7 @@ from typing import Any, NamedTuple
 from msgspec.structs import replace
 
 from cilia.contracts.migration import MigrationFinding, MigrationReport, Support
+from cilia.manifests.documents import Field
 from cilia.migration.admission import check_admission
 from cilia.migration.gateways import check_gateways
 from cilia.migration.objects import check_objects, list_objects
@@ -14,7 +15,6 @@ from cilia.migration.reach import check_reach
 from cilia.migration.values.convert import convert
 from cilia.migration.values.given import Installation
 from cilia.migration.workloads import Workloads
-from cilia.policy.language.documents import Field
 
 
 class Cluster(NamedTuple):

@@ -6,17 +6,17 @@ Like ``cilia-kubernetes``, it removes the unsupported parts and then parses the 
 from collections.abc import Iterator, Sequence
 from typing import Final
 
-from cilia.balancing.annotations import RANGES, used_annotations
-from cilia.balancing.parse import parse_object
-from cilia.balancing.services import CILIA_LB_CLASSES
 from cilia.contracts.migration import Support
 from cilia.contracts.service_objects import ServiceSpec
 from cilia.contracts.services import NODE_CLASS
+from cilia.manifests.documents import Field, Value
 from cilia.migration.annotations import Result
 from cilia.migration.fields import child, list_at, mapping_at, text_at, values_at
 from cilia.migration.parsed import parse_valid
-from cilia.policy.language.documents import Field, Value
-from cilia.policy.language.warnings import is_cilium_annotation
+from cilia.model.balancing.annotations import RANGES, used_annotations
+from cilia.model.balancing.parse import parse_object
+from cilia.model.balancing.services import CILIA_LB_CLASSES
+from cilia.model.policy.language.warnings import is_cilium_annotation
 
 _OTHER_PROXY: Final = "service.kubernetes.io/service-proxy-name"
 

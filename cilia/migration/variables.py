@@ -5,8 +5,8 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Final
 
+from cilia.manifests.documents import Field
 from cilia.migration.fields import is_object, list_at, mapping_at, text_at
-from cilia.policy.language.documents import Field
 
 _VARIABLE_RE: Final = re.compile(r"(?<!\$)\$\{([A-Za-z_]\w*)(?::?[=-]([^${}\n]*)|(//?)([\w.-]+)/([\w.-]*))?\}")
 _UNRESOLVED_RE: Final = re.compile(r"\$\{(\w+)")

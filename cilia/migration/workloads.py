@@ -8,11 +8,11 @@ from typing import Any, NamedTuple
 
 from cilia.contracts.labels import NAMESPACE, SERVICE_ACCOUNT, Label, Labels, workload
 from cilia.contracts.tables import Pool
-from cilia.label_filter import read_label_filter
+from cilia.manifests.documents import Field
 from cilia.migration.fields import child, is_object, list_at, mapping_at, subject_of, text_at
-from cilia.policy.engine.clusters import cluster_label
-from cilia.policy.engine.rules import Operator, Selector
-from cilia.policy.language.documents import Field
+from cilia.model.label_filter import read_label_filter
+from cilia.model.policy.engine.clusters import cluster_label
+from cilia.model.policy.engine.rules import Operator, Selector
 
 
 class Pod(NamedTuple):

@@ -15,9 +15,9 @@ from typing import Final, Generic, TypeVar
 
 from msgspec import Struct, field
 
-from cilia.concurrency.time_slice import run_sync
 from cilia.contracts.distribution import Beacon, Delta
 from cilia.contracts.tables import Table
+from cilia.runtime.concurrency.time_slice import run_sync
 from cilia.table.heads import Heads
 from cilia.table.reload import Reload
 from cilia.table.wire import Packed, encode_delta, encode_packed

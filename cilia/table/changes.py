@@ -12,7 +12,7 @@ until a timeout expires.
 from collections.abc import Iterable
 from typing import Generic, TypeVar
 
-from cilia.concurrency.notify import Broadcast, Wakeup, finishes_within
+from cilia.runtime.concurrency.notify import Broadcast, Wakeup, finishes_within
 from cilia.table.counters import SubscriberCounters
 from cilia.table.shard import Change
 

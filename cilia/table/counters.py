@@ -2,7 +2,7 @@
 
 from dataclasses import dataclass
 
-from cilia.diagnostics.metrics import counter
+from cilia.runtime.diagnostics.metrics import counter
 
 
 @dataclass(slots=True)

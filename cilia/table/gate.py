@@ -1,4 +1,4 @@
-"""The interface by which a replica keeps a table from agents (:mod:`cilia.replica.barrier`)."""
+"""Lets a replica keep a table from agents (:mod:`cilia.store.replica.barrier`)."""
 
 from typing import Protocol
 

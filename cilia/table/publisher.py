@@ -15,13 +15,13 @@ from msgspec.structs import replace
 from nats.aio.msg import Msg
 
 from cilia.bus import Bus
-from cilia.concurrency.notify import Broadcast, Wakeup
-from cilia.concurrency.time_slice import TimeSlice
 from cilia.contracts.distribution import Beacon
 from cilia.contracts.tables import Table
-from cilia.diagnostics.telemetry import TRACEPARENT
-from cilia.errors import Unavailable
-from cilia.process.lifecycle import Loop
+from cilia.runtime.concurrency.notify import Broadcast, Wakeup
+from cilia.runtime.concurrency.time_slice import TimeSlice
+from cilia.runtime.diagnostics.telemetry import TRACEPARENT
+from cilia.runtime.errors import Unavailable
+from cilia.runtime.process.lifecycle import Loop
 from cilia.table.batches import Packed, SubscribersOf, pack
 from cilia.table.beacons import BEACON_GAP_SECONDS, BeaconSchedule
 from cilia.table.changelog import LOG_LIMIT, Changelog

@@ -8,8 +8,8 @@ the new records quickly. The module does no I/O.
 from collections.abc import Mapping
 from typing import Final, Generic, TypeVar
 
-from cilia.concurrency.time_slice import Steps
 from cilia.contracts.tables import Table
+from cilia.runtime.concurrency.time_slice import Steps
 
 K = TypeVar("K")
 V = TypeVar("V")

@@ -8,7 +8,7 @@ from dataclasses import dataclass, field
 from random import Random
 from typing import Final
 
-from cilia.concurrency.backoff import Backoff
+from cilia.runtime.concurrency.backoff import Backoff
 from cilia.table.shards import ResyncReason
 
 MAX_IN_FLIGHT: Final = 8

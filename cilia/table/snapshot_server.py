@@ -18,14 +18,14 @@ import msgspec
 from nats.aio.msg import Msg
 
 from cilia.bus import Bus
-from cilia.concurrency.mailbox import Inbox
-from cilia.concurrency.notify import Broadcast, Wakeup, finishes_within
-from cilia.concurrency.time_slice import collect, run_sliced
 from cilia.contracts.distribution import SnapshotRequest
 from cilia.contracts.permissions import is_inbox
 from cilia.contracts.subjects import EVERY_SHARD
 from cilia.contracts.tables import ENDPOINTS
-from cilia.errors import Unavailable
+from cilia.runtime.concurrency.mailbox import Inbox
+from cilia.runtime.concurrency.notify import Broadcast, Wakeup, finishes_within
+from cilia.runtime.concurrency.time_slice import collect, run_sliced
+from cilia.runtime.errors import Unavailable
 from cilia.table.changelog import Changelog
 from cilia.table.counters import PublisherCounters
 from cilia.table.gate import Gate

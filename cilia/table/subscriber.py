@@ -20,12 +20,12 @@ from nats.aio.msg import Msg
 from nats.aio.subscription import Subscription
 
 from cilia.bus import Bus
-from cilia.concurrency.notify import Broadcast, Wakeup
 from cilia.contracts.distribution import Beacon, Delta, DeltaBatch, SnapshotChunk, SnapshotRequest
 from cilia.contracts.recovery import Checkpoint
 from cilia.contracts.tables import Table
-from cilia.diagnostics.telemetry import TRACEPARENT
-from cilia.errors import Unavailable
+from cilia.runtime.concurrency.notify import Broadcast, Wakeup
+from cilia.runtime.diagnostics.telemetry import TRACEPARENT
+from cilia.runtime.errors import Unavailable
 from cilia.table.changes import PendingChanges
 from cilia.table.counters import SubscriberCounters
 from cilia.table.shard import Change

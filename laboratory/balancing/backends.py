@@ -11,9 +11,9 @@ from contextlib import suppress
 from threading import Thread
 from typing import Any, Final
 
-from cilia.localcluster.machine import Machine
-from cilia.reach.echo import MAX_DATAGRAM_BYTES, UdpEcho
-from cilia.reach.sockets import listen
+from cilia.cli.localcluster.machine import Machine
+from cilia.kernel.reach.echo import MAX_DATAGRAM_BYTES, UdpEcho
+from cilia.kernel.reach.sockets import listen
 from laboratory.balancing.clients import reset_on_close
 from laboratory.balancing.manifests import TARGET_PORT
 from laboratory.wait import PATIENCE_SECONDS

@@ -9,8 +9,8 @@ from contextlib import closing
 from itertools import cycle
 from typing import Final, NamedTuple
 
-from cilia.localcluster.machine import Machine
-from cilia.reach.echo import MAX_DATAGRAM_BYTES
+from cilia.cli.localcluster.machine import Machine
+from cilia.kernel.reach.echo import MAX_DATAGRAM_BYTES
 
 ANSWER_SECONDS: Final = 10.0
 """Timeout for an expected reply."""

@@ -8,6 +8,7 @@ from pathlib import Path
 from typing import Final, TypeVar
 
 from cilia.bus import BusConfig, connect_bus
+from cilia.cli.localcluster.cluster import LocalCluster
 from cilia.client.session import Session
 from cilia.contracts.announcement_objects import ANNOUNCEMENT_KINDS
 from cilia.contracts.ids import Revision
@@ -24,8 +25,7 @@ from cilia.contracts.principals import ANONYMOUS
 from cilia.contracts.realisation import Realised, WaitRealised
 from cilia.contracts.services import SERVICES, BackendState
 from cilia.contracts.tables import Table
-from cilia.localcluster.cluster import LocalCluster
-from cilia.net.identify import identify
+from cilia.runtime.net.identify import identify
 from laboratory.balancing.manifests import NAMESPACE, Manifest
 from laboratory.wait import PATIENCE_SECONDS
 

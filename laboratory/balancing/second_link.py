@@ -4,8 +4,8 @@ from collections.abc import Iterator, Sequence
 from contextlib import ExitStack, contextmanager
 from ipaddress import ip_network
 
-from cilia.localcluster.machine import Machine
-from cilia.localcluster.namespaces import ip
+from cilia.cli.localcluster.machine import Machine
+from cilia.cli.localcluster.namespaces import ip
 from laboratory.balancing.manifests import PUBLIC_NETWORKS
 from laboratory.balancing.site import Site
 

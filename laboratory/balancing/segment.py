@@ -12,17 +12,17 @@ from collections.abc import Iterable, Iterator
 from contextlib import contextmanager
 from typing import Any, Final
 
+from cilia.cli.localcluster.layout import HUB_ADDRESS, netns_path
+from cilia.cli.localcluster.namespaces import ip
 from cilia.contracts.services import SERVICES, Service
-from cilia.localcluster.layout import HUB_ADDRESS, netns_path
-from cilia.localcluster.namespaces import ip
-from cilia.net.netns import inside
-from cilia.net.readiness import readable
+from cilia.runtime.net.netns import inside
+from cilia.runtime.net.readiness import readable
 from laboratory.balancing.manifests import NAMESPACE, PUBLIC_NETWORKS, address_pool, service
 from laboratory.balancing.site import Site
 from services.agent.base.address import parse_packed
-from services.agent.datapath.netlink.queries import mac_of
-from services.agent.lb.l2.neighbours import ARP, BROADCAST, ETH_P_ARP, ETHERNET, IPV4_ON_ETHERNET, REPLY, REQUEST
-from services.agent.lb.l2.rank import Candidate, candidate_id
+from services.agent.base.datapath.netlink.queries import mac_of
+from services.agent.features.l2.neighbours import ARP, BROADCAST, ETH_P_ARP, ETHERNET, IPV4_ON_ETHERNET, REPLY, REQUEST
+from services.agent.features.l2.rank import Candidate, candidate_id
 
 BRIDGE: Final = "br0"
 LISTEN_SECONDS: Final = 0.15

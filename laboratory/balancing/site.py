@@ -8,15 +8,15 @@ from itertools import product, starmap
 from socket import IPPROTO_TCP
 from typing import Any
 
+from cilia.cli.localcluster.cluster import LocalCluster
+from cilia.cli.localcluster.namespaces import ip
+from cilia.cli.localcluster.pod import Pod
 from cilia.contracts.services import SERVICES, Service
-from cilia.localcluster.cluster import LocalCluster
-from cilia.localcluster.namespaces import ip
-from cilia.localcluster.pod import Pod
 from laboratory.balancing.backends import Backends
 from laboratory.balancing.clients import ClientPath, Target
 from laboratory.balancing.control import Services
 from laboratory.balancing.manifests import NAMESPACE, PUBLIC_NETWORKS, address_pool, service
-from services.agent.lb.balancer.frontends import Kind
+from services.agent.core.balancer.frontends import Kind
 
 
 class Site:

@@ -7,15 +7,15 @@ from contextlib import contextmanager
 from pathlib import Path
 from typing import Final
 
-from cilia.bird.speaker import CONTROL_SOCKET
-from cilia.localcluster import processes
-from cilia.localcluster.cluster import LocalCluster
-from cilia.localcluster.namespaces import ip
-from cilia.localcluster.procfs import is_running
-from cilia.localcluster.state import StartedProcess
+from cilia.cli.localcluster import processes
+from cilia.cli.localcluster.cluster import LocalCluster
+from cilia.cli.localcluster.namespaces import ip
+from cilia.cli.localcluster.procfs import is_running
+from cilia.cli.localcluster.state import StartedProcess
+from cilia.kernel.bird.speaker import CONTROL_SOCKET
 from laboratory.bgp.router import Router
 from laboratory.wait import block_until
-from services.agent.lb.bgp.speaker import DIRECTORY
+from services.agent.features.bgp.speaker import DIRECTORY
 
 _CONFINED: Final = ("setpriv", "--inh-caps=-all", "--bounding-set=-all,+net_raw,+net_bind_service")
 """The capabilities that the chart and the unit give the speaker."""

@@ -3,7 +3,7 @@
 from collections.abc import Mapping
 from typing import Any, Final
 
-from cilia.localcluster.layout import HUB_ADDRESS
+from cilia.cli.localcluster.layout import HUB_ADDRESS
 from laboratory.balancing.manifests import Manifest
 from laboratory.bgp.router import ROUTER_ASN
 

@@ -14,8 +14,8 @@ from ipaddress import ip_network
 from pathlib import Path
 from typing import Any, Final
 
-from cilia.errors import Failure
-from cilia.localcluster.namespaces import set_sysctls
+from cilia.cli.localcluster.namespaces import set_sysctls
+from cilia.runtime.errors import Failure
 from laboratory.wait import PATIENCE_SECONDS, block_until
 
 PROGRAMS: Final = Path("/usr/lib/frr")

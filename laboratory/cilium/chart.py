@@ -7,7 +7,7 @@ from collections.abc import Mapping
 from pathlib import Path
 from typing import Final
 
-from cilia.localcluster.layout import HUB_ADDRESS
+from cilia.cli.localcluster.layout import HUB_ADDRESS
 from laboratory.cilium.node import CiliumFailed
 from laboratory.kubernetes.cluster import KubernetesCluster
 from laboratory.kubernetes.control_plane import PORT

@@ -5,13 +5,13 @@ from contextlib import ExitStack, contextmanager
 from pathlib import Path
 from typing import NamedTuple
 
+from cilia.cli.localcluster import processes
+from cilia.cli.localcluster.cluster import STARTUP_SECONDS, remove
+from cilia.cli.localcluster.health import wait_until_healthy
+from cilia.cli.localcluster.layout import Layout, node_addresses
+from cilia.cli.localcluster.state import StartedProcess, UnderlayNode
+from cilia.cli.localcluster.underlay import create_underlay
 from cilia.contracts.ids import NodeName
-from cilia.localcluster import processes
-from cilia.localcluster.cluster import STARTUP_SECONDS, remove
-from cilia.localcluster.health import wait_until_healthy
-from cilia.localcluster.layout import Layout, node_addresses
-from cilia.localcluster.state import StartedProcess, UnderlayNode
-from cilia.localcluster.underlay import create_underlay
 from laboratory.cilium.node import CiliumNode, cilium_node
 
 

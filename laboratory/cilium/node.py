@@ -13,11 +13,11 @@ from http.client import HTTPConnection, HTTPException
 from pathlib import Path
 from typing import Any, Final
 
-from cilia.errors import Failure
-from cilia.localcluster import processes
-from cilia.localcluster.layout import Layout
-from cilia.localcluster.procfs import is_running
-from cilia.localcluster.state import StartedProcess, UnderlayNode
+from cilia.cli.localcluster import processes
+from cilia.cli.localcluster.layout import Layout
+from cilia.cli.localcluster.procfs import is_running
+from cilia.cli.localcluster.state import StartedProcess, UnderlayNode
+from cilia.runtime.errors import Failure
 from laboratory.balancing.manifests import Manifest
 from laboratory.runtimes.plugin import Plugin
 from laboratory.wait import PATIENCE_SECONDS, block_until

@@ -21,10 +21,10 @@ from cilia.abi import maps
 from cilia.abi.enums import DeviceRole, DropReason, EndpointFlag, EventKind, Hook, Outcome
 from cilia.abi.structs import Device, Event
 from cilia.contracts.services import Balancing
-from cilia.datapath.features import BPFFS, ensure_bpffs
-from cilia.datapath.links import AttachType, Link
-from cilia.datapath.objects import OBJECTS_DIR, LoadOptions, load
-from cilia.net.readiness import readable
+from cilia.kernel.datapath.features import BPFFS, ensure_bpffs
+from cilia.kernel.datapath.links import AttachType, Link
+from cilia.kernel.datapath.objects import OBJECTS_DIR, LoadOptions, load
+from cilia.runtime.net.readiness import readable
 from laboratory.datapath import rig
 from laboratory.datapath.rig import A6, NODE, NODE6, OTHER_NODE, OTHER_NODE6, WORLD, A, Node
 from laboratory.datapath.talk import PORTS, ROUTERS, End, Talk

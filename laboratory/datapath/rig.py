@@ -46,12 +46,12 @@ from cilia.abi.structs import (
     PolicyKey,
     PolicyVersion,
 )
-from cilia.datapath.array_memory import ArrayMemory
-from cilia.datapath.maps import Map
-from cilia.datapath.objects import OBJECTS_DIR, LoadedObject, LoadOptions, load
-from cilia.datapath.per_cpu_map import PerCpuMap
-from cilia.datapath.programs import RunResult, skb_context
-from cilia.datapath.ring import RingBuffer
+from cilia.kernel.datapath.array_memory import ArrayMemory
+from cilia.kernel.datapath.maps import Map
+from cilia.kernel.datapath.objects import OBJECTS_DIR, LoadedObject, LoadOptions, load
+from cilia.kernel.datapath.per_cpu_map import PerCpuMap
+from cilia.kernel.datapath.programs import RunResult, skb_context
+from cilia.kernel.datapath.ring import RingBuffer
 from laboratory.datapath.namespace import Namespace
 from tools.build import build_objects
 

@@ -7,10 +7,10 @@ from contextlib import AbstractContextManager, contextmanager
 from pathlib import Path
 
 from cilia.contracts.encryption import DEVICES
-from cilia.net.netns import inside, new_netns
-from services.agent.security.wireguard.driver import Driver
-from services.agent.security.wireguard.kernel import KernelDriver
-from services.agent.security.wireguard.userspace import UserspaceDriver
+from cilia.runtime.net.netns import inside, new_netns
+from services.agent.features.wireguard.driver import Driver
+from services.agent.features.wireguard.kernel import KernelDriver
+from services.agent.features.wireguard.userspace import UserspaceDriver
 
 
 def make_driver(program: str, directory: Path) -> Driver:

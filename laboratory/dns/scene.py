@@ -21,22 +21,22 @@ from cilia.abi.structs import DNS_EVENT, DnsAddress, DnsEvent, DnsName, DnsUse
 from cilia.contracts.fqdn import ListFqdns
 from cilia.contracts.ids import Identity, NodeName
 from cilia.contracts.tables import BY_NAME, DNS_PROTOCOLS, PolicyEntry, PolicyKey
-from cilia.datapath.clock import CoarseClock
-from cilia.datapath.dns_cache import DnsCaches
-from cilia.datapath.ring import RingBuffer
+from cilia.kernel.datapath.clock import CoarseClock
+from cilia.kernel.datapath.dns_cache import DnsCaches
+from cilia.kernel.datapath.ring import RingBuffer
 from laboratory.datapath import rig
 from laboratory.datapath.packets import sent, tcp
 from laboratory.datapath.rig import LINK_PROGRAMS, TC_ACT_SHOT, WORLD, Node, Pod
 from services.agent.base.address import ip_to_int as address_number
-from services.agent.datapath.conntrack.gc import ConntrackGc
-from services.agent.datapath.conntrack.quota import FlowQuota
-from services.agent.datapath.conntrack.settings import TimeoutConfig
-from services.agent.security.dns.listing import FqdnSubsystem
-from services.agent.security.dns.subsystem import DnsSubsystem
-from services.agent.security.policy.automaton_maps import AutomatonMaps, automaton_id, entry_for, pack_automaton
-from services.agent.security.policy.instructions import AwaitGracePeriod
-from services.agent.security.policy.maps import PolicyMaps
-from services.agent.security.policy.plan import SlotChange, plan
+from services.agent.core.conntrack.gc import ConntrackGc
+from services.agent.core.conntrack.quota import FlowQuota
+from services.agent.core.conntrack.settings import TimeoutConfig
+from services.agent.core.policy.automaton_maps import AutomatonMaps, automaton_id, entry_for, pack_automaton
+from services.agent.core.policy.instructions import AwaitGracePeriod
+from services.agent.core.policy.maps import PolicyMaps
+from services.agent.core.policy.plan import SlotChange, plan
+from services.agent.features.dns.listing import FqdnSubsystem
+from services.agent.features.dns.subsystem import DnsSubsystem
 
 Rule = dict[PolicyKey, Any]
 """Each value is a PolicyEntry, or the name patterns from which an entry is compiled."""

@@ -6,7 +6,7 @@ from contextlib import AbstractContextManager, contextmanager
 from pathlib import Path
 from typing import Final
 
-from cilia.localcluster.machine import Machine
+from cilia.cli.localcluster.machine import Machine
 from laboratory.programs.conda import find_program
 from laboratory.wait import block_until
 

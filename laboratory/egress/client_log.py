@@ -8,10 +8,10 @@ import json
 import subprocess
 from typing import Final
 
-from cilia.localcluster.external_host import ROUTER, ROUTER_IPV6
-from cilia.localcluster.layout import Layout
-from cilia.localcluster.machine import Machine
-from cilia.localcluster.namespaces import set_sysctls
+from cilia.cli.localcluster.external_host import ROUTER, ROUTER_IPV6
+from cilia.cli.localcluster.layout import Layout
+from cilia.cli.localcluster.machine import Machine
+from cilia.cli.localcluster.namespaces import set_sysctls
 from laboratory.dns.servers import inside
 from laboratory.faults.firewalls import set_firewall
 

@@ -5,11 +5,11 @@ from contextlib import ExitStack, suppress
 from threading import Event, Thread
 from typing import Final
 
+from cilia.cli.localcluster import agent_client
+from cilia.cli.localcluster.layout import Layout, netns_path
+from cilia.cli.localcluster.machine import Machine
+from cilia.cli.localcluster.namespaces import create_namespace, delete_namespace
 from cilia.contracts.agent import AGENT_ENDPOINT_CREATE, AGENT_ENDPOINT_DELETE, CreateEndpoint, EndpointReference
-from cilia.localcluster import agent_client
-from cilia.localcluster.layout import Layout, netns_path
-from cilia.localcluster.machine import Machine
-from cilia.localcluster.namespaces import create_namespace, delete_namespace
 from laboratory.balancing.manifests import NAMESPACE
 
 DISCARD_PORT: Final = 9

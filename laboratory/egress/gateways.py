@@ -5,9 +5,9 @@ from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager
 from typing import Final
 
+from cilia.cli.localcluster.cluster import LocalCluster
+from cilia.cli.localcluster.machine import Machine
 from cilia.contracts.egress import AskEgress, EgressStatus
-from cilia.localcluster.cluster import LocalCluster
-from cilia.localcluster.machine import Machine
 from laboratory.balancing.clients import Target, ask
 from laboratory.wait import NotInTime, block_until
 

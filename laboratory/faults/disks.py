@@ -12,7 +12,7 @@ from errno import ENOSPC
 from pathlib import Path
 from typing import Final
 
-from cilia.errors import Failure
+from cilia.runtime.errors import Failure
 
 MEBIBYTE: Final = 1 << 20
 BLOCK_BYTES: Final = 1024

@@ -4,7 +4,7 @@ import shutil
 from pathlib import Path
 from typing import Final
 
-from cilia.localcluster.cluster import LocalCluster
+from cilia.cli.localcluster.cluster import LocalCluster
 from laboratory.command_line import cilia
 
 PEER: Final = "http://127.0.0.1:2380"

@@ -7,8 +7,8 @@ nftables table, so several can be loaded together.
 import subprocess
 from typing import Final
 
-from cilia.localcluster.layout import netns_path
-from cilia.net.netns import inside
+from cilia.cli.localcluster.layout import netns_path
+from cilia.runtime.net.netns import inside
 
 KUBE_PROXY: Final = """
 table inet kube-proxy {

@@ -11,7 +11,7 @@ from typing import Any, Final
 from urllib.parse import parse_qsl
 
 from cilia.contracts.kinds import KINDS
-from cilia.gateway.matching.decision import Request
+from cilia.model.gateway.matching.decision import Request
 
 Manifest = dict[str, Any]
 GATEWAY: Final = "default/cilium-gateway-web"

@@ -16,22 +16,22 @@ from typing import Self
 import msgspec
 from msgspec.structs import astuple
 
-from cilia.concurrency.cancellation import cancel_all
-from cilia.concurrency.notify import Broadcast
-from cilia.concurrency.time_slice import run_sync
 from cilia.contracts.gateway_denials import DenialGroup
 from cilia.contracts.gateway_routes import GatewayRoute, Upstream
 from cilia.contracts.gateways import GatewayListener, GatewayOptions, GatewayPart
 from cilia.contracts.ids import EndpointId, Identity, NodeName
 from cilia.contracts.tables import PodAddresses, PodKey
-from cilia.net.gateway_link import DeniedBackends, EntryKey, EntryKind, Requests, Status, Target, backends_key
-from cilia.net.netns import inside, new_netns
-from cilia.proxy.files import LogSettings
+from cilia.envoy.gateway_link import DeniedBackends, EntryKey, EntryKind, Requests, Status, Target, backends_key
+from cilia.model.http.files import LogSettings
+from cilia.runtime.concurrency.cancellation import cancel_all
+from cilia.runtime.concurrency.notify import Broadcast
+from cilia.runtime.concurrency.time_slice import run_sync
+from cilia.runtime.net.netns import inside, new_netns
 from laboratory.programs.envoy import envoy_path
-from services.agent.lb.gateway.denials import DeniedClients
-from services.agent.lb.gateway.feed import Feed
-from services.agent.lb.gateway.link import ReplicaLink
-from services.agent.pods.endpoint.store import Pod
+from services.agent.core.endpoint.store import Pod
+from services.agent.features.gateway.denials import DeniedClients
+from services.agent.features.gateway.feed import Feed
+from services.agent.features.gateway.link import ReplicaLink
 
 Parts = Mapping[str, GatewayOptions | GatewayListener | GatewayRoute | None]
 

@@ -1,11 +1,11 @@
 """Runs the gateway resolver on manifests, without a cluster."""
 
-from cilia.balancing.parse import parse_objects
-from cilia.gateway.facts import read_ports
-from cilia.gateway.inputs import GatewaySettings, SecretFacts, ServiceFacts
-from cilia.gateway.matching.decision import Part
-from cilia.gateway.objects import GatewayObject
-from cilia.gateway.resolver import Resolver
+from cilia.model.balancing.parse import parse_objects
+from cilia.model.gateway.facts import read_ports
+from cilia.model.gateway.inputs import GatewaySettings, SecretFacts, ServiceFacts
+from cilia.model.gateway.matching.decision import Part
+from cilia.model.gateway.objects import GatewayObject
+from cilia.model.gateway.resolver import Resolver
 
 
 def feed(resolver: Resolver, text: str, *, is_imported: bool = True) -> None:

@@ -5,7 +5,7 @@ import os
 import sys
 from pathlib import Path
 
-from cilia.errors import Failure
+from cilia.runtime.errors import Failure
 from laboratory.kubernetes.cluster import NAME
 from laboratory.kubernetes.kubeadm import find_cluster
 

@@ -7,14 +7,14 @@ from contextlib import asynccontextmanager, suppress
 from dataclasses import dataclass
 
 from cilia.bus import Bus
+from cilia.bus.rpc.calls import serve_node
 from cilia.contracts.agent import AgentState, AgentStatus
 from cilia.contracts.encryption import Plan
 from cilia.contracts.ipam import Heartbeat, Registered, RegisterNode
 from cilia.contracts.messages import Empty
 from cilia.contracts.names import node_name
 from cilia.contracts.unmanaged_pods import ManagedPods
-from cilia.errors import Refused, Unavailable
-from cilia.rpc.calls import serve_node
+from cilia.runtime.errors import Refused, Unavailable
 
 STALE = {"stale_seconds": "1.5"}
 """Settings of ipam under which silence soon shows."""

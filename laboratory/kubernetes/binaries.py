@@ -7,7 +7,7 @@ from functools import cache
 from pathlib import Path
 from typing import Final
 
-from cilia.errors import Failure
+from cilia.runtime.errors import Failure
 from laboratory.programs.debian import NoPackages, unpack_unstable
 
 VERSION: Final = "1.34.3"

@@ -17,12 +17,12 @@ from contextlib import contextmanager
 from pathlib import Path
 from typing import Final
 
-from cilia.errors import Failure
-from cilia.localcluster.external_host import add_default_routes, create_external_host
-from cilia.localcluster.layout import Layout, node_addresses, node_names
-from cilia.localcluster.namespaces import delete_namespace, ip, namespaces_of
-from cilia.localcluster.state import UnderlayNode
-from cilia.localcluster.underlay import create_underlay, plug_node
+from cilia.cli.localcluster.external_host import add_default_routes, create_external_host
+from cilia.cli.localcluster.layout import Layout, node_addresses, node_names
+from cilia.cli.localcluster.namespaces import delete_namespace, ip, namespaces_of
+from cilia.cli.localcluster.state import UnderlayNode
+from cilia.cli.localcluster.underlay import create_underlay, plug_node
+from cilia.runtime.errors import Failure
 from laboratory.kubernetes.binaries import CACHE, NoKubernetes, find_binaries, find_containerd
 from laboratory.kubernetes.clients import Clients
 from laboratory.kubernetes.control_plane import ControlPlane

@@ -10,8 +10,8 @@ from ipaddress import IPv4Address
 from pathlib import Path
 from typing import Final
 
-from cilia.localcluster.layout import HUB_ADDRESS, Layout, netns_path
-from cilia.net.netns import inside
+from cilia.cli.localcluster.layout import HUB_ADDRESS, Layout, netns_path
+from cilia.runtime.net.netns import inside
 from laboratory.kubernetes.apiserver import SERVICE_CIDRS, command_line, is_ready, server_command
 from laboratory.kubernetes.credentials import Credentials
 from laboratory.kubernetes.daemon import Daemon

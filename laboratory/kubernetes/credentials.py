@@ -10,7 +10,7 @@ from pathlib import Path
 from typing import Final
 
 from cilia.contracts.principals import Principal, Role
-from cilia.pki.authority import issue, make_authority
+from cilia.runtime.pki.authority import issue, make_authority
 
 NAMES: Final = ("kubernetes", "kubernetes.default", "kubernetes.default.svc", "kubernetes.default.svc.cluster.local")
 

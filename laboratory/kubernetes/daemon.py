@@ -8,8 +8,8 @@ from contextlib import suppress
 from dataclasses import dataclass
 from pathlib import Path
 
-from cilia.localcluster.procfs import start_time
-from cilia.net.readiness import readable
+from cilia.cli.localcluster.procfs import start_time
+from cilia.runtime.net.readiness import readable
 from laboratory.wait import block_until
 
 

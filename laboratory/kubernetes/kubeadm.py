@@ -12,9 +12,9 @@ from contextlib import contextmanager
 from pathlib import Path
 from typing import Final
 
-from cilia.localcluster.external_host import create_external_host
-from cilia.localcluster.layout import Layout
-from cilia.localcluster.underlay import create_underlay
+from cilia.cli.localcluster.external_host import create_external_host
+from cilia.cli.localcluster.layout import Layout
+from cilia.cli.localcluster.underlay import create_underlay
 from laboratory.kubernetes.binaries import program
 from laboratory.kubernetes.cluster import NAME, KubernetesCluster, check_machine
 from laboratory.kubernetes.image_store import Runtime, clone_store, open_store

@@ -10,7 +10,7 @@ import signal
 from collections.abc import Iterator
 from contextlib import contextmanager
 
-from cilia.localcluster.layout import netns_path
+from cilia.cli.localcluster.layout import netns_path
 from laboratory.kubernetes.apiserver import server_command
 from laboratory.kubernetes.cluster import KubernetesCluster
 from laboratory.kubernetes.control_plane import ETCD_FOR_NODES, PORT, START_SECONDS

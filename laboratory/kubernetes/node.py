@@ -13,9 +13,9 @@ from ipaddress import IPv4Address
 from pathlib import Path
 from typing import Final
 
-from cilia.localcluster.layout import Layout, netns_path
-from cilia.localcluster.namespaces import ip
-from cilia.localcluster.state import UnderlayNode
+from cilia.cli.localcluster.layout import Layout, netns_path
+from cilia.cli.localcluster.namespaces import ip
+from cilia.cli.localcluster.state import UnderlayNode
 from laboratory.errors import CommandFailed
 from laboratory.kubernetes.apiserver import command_line
 from laboratory.kubernetes.binaries import find_containerd

@@ -8,8 +8,8 @@ from urllib.parse import urlencode
 
 from playwright.sync_api import Browser, sync_playwright
 
-from cilia.errors import Unavailable
-from cilia.localcluster.cluster import LocalCluster
+from cilia.cli.localcluster.cluster import LocalCluster
+from cilia.runtime.errors import Unavailable
 from laboratory.command_line import PROGRAM
 
 

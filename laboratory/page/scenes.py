@@ -11,10 +11,10 @@ from contextlib import contextmanager, suppress
 from tempfile import TemporaryDirectory
 from typing import Final
 
+from cilia.cli.localcluster.demo.shop import HTTP, PODS, REQUESTS
+from cilia.cli.localcluster.pod import Pod
 from cilia.contracts.names import workload_name
-from cilia.files.resources import EXAMPLES
-from cilia.localcluster.demo.shop import HTTP, PODS, REQUESTS
-from cilia.localcluster.pod import Pod
+from cilia.runtime.files.resources import EXAMPLES
 from laboratory.cluster import LocalCluster
 from laboratory.policies import Policies
 from laboratory.traffic.echo_servers import echoing

@@ -3,7 +3,7 @@
 import shutil
 import subprocess
 
-from cilia.errors import Failure
+from cilia.runtime.errors import Failure
 from laboratory.kubernetes.binaries import CACHE
 
 

@@ -10,7 +10,7 @@ from collections.abc import Sequence
 from pathlib import Path
 from typing import Final
 
-from cilia.errors import Failure
+from cilia.runtime.errors import Failure
 
 KEYRING: Final = "/usr/share/keyrings/debian-archive-keyring.gpg"
 

@@ -7,7 +7,7 @@ import shutil
 from pathlib import Path
 from typing import Final
 
-from cilia.errors import Failure
+from cilia.runtime.errors import Failure
 from laboratory.kubernetes.binaries import CACHE
 
 ENVOY_VERSION: Final = "1.40.2"

@@ -18,7 +18,7 @@ from typing import Final
 import msgspec
 
 import cilia as library
-from cilia.net.readiness import readable
+from cilia.runtime.net.readiness import readable
 from laboratory.programs.fork_server import Run
 
 ROOT: Final = Path(library.__file__).parent.parent

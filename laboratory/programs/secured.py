@@ -5,10 +5,10 @@ from contextlib import contextmanager
 from pathlib import Path
 
 from cilia.bus import BusConfig
+from cilia.cli.localcluster.credentials import etcd_options
 from cilia.contracts.principals import Principal, Role
-from cilia.kvstore import EtcdConfig
-from cilia.localcluster.credentials import etcd_options
-from cilia.pki.directory import NATS_CONFIG, PkiDirectory
+from cilia.runtime.pki.directory import NATS_CONFIG, PkiDirectory
+from cilia.store.kvstore import EtcdConfig
 from laboratory.programs.servers import Server, start_etcd, start_nats
 
 HERE = "127.0.0.1"

@@ -11,11 +11,11 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from cilia.bus import Bus
-from cilia.configuration.config import load
+from cilia.cli.localcluster.procfs import cpu_seconds
 from cilia.contracts.ids import Identity
 from cilia.contracts.keys import Keys
-from cilia.kvstore import Etcd
-from cilia.localcluster.procfs import cpu_seconds
+from cilia.runtime.configuration.config import load
+from cilia.store.kvstore import Etcd
 from laboratory.programs.servers import Server
 
 ROOT = Path(__file__).parents[2]

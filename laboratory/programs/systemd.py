@@ -16,7 +16,7 @@ from pathlib import Path
 from typing import Any, Final
 
 import cilia
-from cilia.localcluster.layout import netns_path
+from cilia.cli.localcluster.layout import netns_path
 from laboratory.ownership import record_as_owned
 from laboratory.runtimes.cgroups import remove_empty
 from laboratory.wait import block_until

@@ -54,7 +54,7 @@ install_program() {
 	chmod 755 "/opt/cilia/bin/$1"
 }
 install_program python
-install_program cilia "-m cilia.commands.cli"
+install_program cilia "-m cilia.cli.commands.cli"
 install_program cilia-agent "-m services.agent"
 install_program cilia-dns "-m services.dns"
 install_program cilia-proxy "-m services.proxy"

@@ -5,8 +5,8 @@ from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import Final
 
-from cilia.errors import Failure
-from services.agent.datapath.loader.socket_hooks import top_cgroup
+from cilia.runtime.errors import Failure
+from services.agent.base.datapath.loader.socket_hooks import top_cgroup
 
 CGROUPS: Final = Path("/sys/fs/cgroup")
 

@@ -9,8 +9,8 @@ from typing import Any, Final
 
 import grpc
 
-from cilia.kvstore.schema import build_classes
-from cilia.localcluster.layout import netns_path
+from cilia.cli.localcluster.layout import netns_path
+from cilia.store.kvstore.schema import build_classes
 from laboratory.runtimes.cgroups import remove_empty
 from laboratory.runtimes.image import IMAGE, write_image
 from laboratory.wait import block_until

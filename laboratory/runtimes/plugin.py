@@ -9,9 +9,9 @@ from collections.abc import Mapping
 from pathlib import Path
 from typing import Any, Final, NamedTuple
 
-from cilia.localcluster.layout import Layout, netns_path
-from cilia.net.netns import inside
-from services.agent.pods.cni.installation import PROGRAM
+from cilia.cli.localcluster.layout import Layout, netns_path
+from cilia.runtime.net.netns import inside
+from services.agent.features.cni.installation import PROGRAM
 
 DEBIANS: Final = Path("/usr/lib/cni")
 """Directory of Debian's containernetworking-plugins."""

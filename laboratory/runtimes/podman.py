@@ -4,7 +4,7 @@ import subprocess
 from pathlib import Path
 from typing import Final
 
-from cilia.localcluster.layout import netns_path
+from cilia.cli.localcluster.layout import netns_path
 from laboratory.runtimes.cgroups import remove_empty
 from laboratory.runtimes.image import IMAGE, write_image
 

@@ -19,9 +19,9 @@ import grpc
 from cilia.bus import BusConfig
 from cilia.contracts.ids import NodeName
 from cilia.contracts.keys import Keys
-from cilia.kvstore import EtcdConfig
-from cilia.kvstore.schema import message
-from cilia.process.lifecycle import stop_on_signals
+from cilia.runtime.process.lifecycle import stop_on_signals
+from cilia.store.kvstore import EtcdConfig
+from cilia.store.kvstore.schema import message
 from laboratory.simulation.directory import WATCHER, Directory
 from laboratory.simulation.kernel.node import MemoryNode, NoNotifications
 from laboratory.simulation.kernel.wireguard import MemoryWireguard, wireguard_in_memory
@@ -33,8 +33,8 @@ from laboratory.simulation.servers.channel import Machine, SimulatedChannel
 from laboratory.simulation.servers.etcd import Disk, EtcdServer
 from laboratory.simulation.servers.nats import PORT, NatsServer
 from services.agent import __main__ as agent
-from services.agent.config import Config as AgentConfig
-from services.agent.monitoring.node_health.settings import HealthConfig
+from services.agent.base.config import Config as AgentConfig
+from services.agent.features.node_health.settings import HealthConfig
 from services.identity import __main__ as identity
 from services.identity.config import Config as IdentityConfig
 from services.ipam import __main__ as ipam
@@ -110,7 +110,7 @@ class Cluster:
         with (
             taken_over(self),
             patch.object(grpc.aio, "insecure_channel", self._channel),
-            patch("services.agent.security.encryption.subsystem.Monitor", NoNotifications),
+            patch("services.agent.features.encryption.subsystem.Monitor", NoNotifications),
             wireguard_in_memory(self._wireguard),
         ):
             yield

@@ -7,9 +7,9 @@ from pathlib import Path
 from typing import Final
 
 from cilia.bus import Bus, BusConfig, open_bus
+from cilia.cli.commands.cli import build_parser
+from cilia.cli.commands.policy.watch import watch_directory
 from cilia.client.session import Session
-from cilia.commands.cli import build_parser
-from cilia.commands.policy.watch import watch_directory
 from cilia.contracts.calls import Call, Q, R
 from cilia.contracts.policies import PoliciesChanged, SyncPolicies
 

@@ -5,9 +5,9 @@ A failed attempt is logged with its reason and source port, which pytest shows i
 
 import logging
 
-from cilia.localcluster.machine import Machine
-from cilia.localcluster.traffic import ATTEMPT_SECONDS
-from cilia.reach.attempts import Outcome, try_icmp, try_tcp, try_udp
+from cilia.cli.localcluster.machine import Machine
+from cilia.cli.localcluster.traffic import ATTEMPT_SECONDS
+from cilia.kernel.reach.attempts import Outcome, try_icmp, try_tcp, try_udp
 
 log = logging.getLogger(__name__)
 log.setLevel(logging.INFO)

@@ -12,7 +12,7 @@ from contextlib import closing
 from dataclasses import dataclass
 from typing import Final
 
-from cilia.localcluster.machine import Machine
+from cilia.cli.localcluster.machine import Machine
 
 CHUNK_BYTES: Final = 1 << 20
 PATIENCE_SECONDS: Final = 60.0

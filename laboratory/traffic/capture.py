@@ -14,11 +14,11 @@ from ipaddress import IPv4Address, IPv4Network, IPv6Address, IPv6Network, ip_net
 from threading import Event
 from typing import Final, NamedTuple
 
+from cilia.cli.localcluster.cluster import LocalCluster
+from cilia.cli.localcluster.layout import netns_path
 from cilia.contracts.encryption import DEFAULT_PORT
-from cilia.localcluster.cluster import LocalCluster
-from cilia.localcluster.layout import netns_path
-from cilia.net.netns import inside
-from cilia.reach.echo import SO_RCVBUFFORCE
+from cilia.kernel.reach.echo import SO_RCVBUFFORCE
+from cilia.runtime.net.netns import inside
 
 MARKER: Final = b"cilia-marked-payload"
 VXLAN_PORT: Final = 8472

@@ -5,7 +5,7 @@ from collections.abc import AsyncIterator, Callable, Sequence
 from contextlib import asynccontextmanager
 from typing import NamedTuple
 
-from cilia.localcluster.pod import Pod
+from cilia.cli.localcluster.pod import Pod
 from laboratory.traffic.attempts import reaches_icmp, reaches_tcp, reaches_udp
 from laboratory.traffic.echo_servers import echoing
 

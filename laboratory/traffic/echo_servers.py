@@ -5,8 +5,8 @@ import socket
 from collections.abc import AsyncIterator, Iterable, Sequence
 from contextlib import AsyncExitStack, asynccontextmanager
 
-from cilia.localcluster.machine import Machine
-from cilia.reach.echo import UdpEcho, echo_tcp
+from cilia.cli.localcluster.machine import Machine
+from cilia.kernel.reach.echo import UdpEcho, echo_tcp
 
 
 async def serve_http(server: Machine, port: int) -> "asyncio.Server":

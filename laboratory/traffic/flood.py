@@ -12,8 +12,8 @@ from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from typing import Final
 
-from cilia.localcluster.layout import netns_path
-from cilia.localcluster.machine import Machine
+from cilia.cli.localcluster.layout import netns_path
+from cilia.cli.localcluster.machine import Machine
 from laboratory.programs.forked import fork
 
 PROGRAM: Final = "laboratory.traffic.flood"

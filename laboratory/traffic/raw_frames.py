@@ -5,9 +5,9 @@ from collections.abc import Iterable, Iterator
 from contextlib import contextmanager
 
 from cilia.abi.defaults import GATEWAY_MAC
-from cilia.localcluster.layout import netns_path
-from cilia.localcluster.pod import Pod
-from cilia.net.netns import inside
+from cilia.cli.localcluster.layout import netns_path
+from cilia.cli.localcluster.pod import Pod
+from cilia.runtime.net.netns import inside
 
 ETHERTYPE_IPV4, ETHERTYPE_IPV6 = b"\x08\0", b"\x86\xdd"
 

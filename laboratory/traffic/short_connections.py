@@ -13,7 +13,7 @@ from collections.abc import Sequence
 from contextlib import closing
 from typing import Final
 
-from cilia.net.readiness import readable
+from cilia.runtime.net.readiness import readable
 
 MESSAGE: Final = b"sixteen letters."
 PATIENCE_SECONDS: Final = 0.9

@@ -4,8 +4,8 @@ import asyncio
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 
-from cilia.localcluster.machine import Machine
-from cilia.localcluster.traffic import PacketCounts
+from cilia.cli.localcluster.machine import Machine
+from cilia.cli.localcluster.traffic import PacketCounts
 from laboratory.traffic.attempts import reaches_tcp
 
 

@@ -1,6 +1,6 @@
 """Entry point of the node agent: sets up the data plane, the bus and the agent's subsystems.
 
-It then supervises the loops of those subsystems (:mod:`services.agent.subsystem`).
+It then supervises the loops of those subsystems (:mod:`services.agent.base.subsystem`).
 """
 
 import asyncio
@@ -15,65 +15,65 @@ from typing import TypeVar
 
 from cilia.bus import Bus, open_bus
 from cilia.contracts.workloads import Machine
-from cilia.diagnostics.logs import set_level
-from cilia.diagnostics.metrics import Metrics
-from cilia.diagnostics.telemetry import open_telemetry
-from cilia.process.lifecycle import LoopFailed, run_service, stop_on_signals, supervise
-from services.agent.api.docker import DockerSubsystem
-from services.agent.api.subsystem import ApiSubsystem
+from cilia.runtime.diagnostics.logs import set_level
+from cilia.runtime.diagnostics.metrics import Metrics
+from cilia.runtime.diagnostics.telemetry import open_telemetry
+from cilia.runtime.process.lifecycle import LoopFailed, run_service, stop_on_signals, supervise
+from services.agent.base.config import Config
+from services.agent.base.datapath.drift.subsystem import DriftSubsystem
+from services.agent.base.datapath.kernel import Kernel, open_kernel
 from services.agent.base.malloc import collect_rarely, limit_heap
-from services.agent.config import Config
-from services.agent.datapath.conntrack.subsystem import ConntrackSubsystem
-from services.agent.datapath.drift.subsystem import DriftSubsystem
-from services.agent.datapath.kernel import Kernel, open_kernel
-from services.agent.egress.saved import policies_file
-from services.agent.lb.announced_addresses import AnnouncementsSubsystem
-from services.agent.lb.balancer.subsystem import BalancerSubsystem
-from services.agent.lb.bgp.subsystem import BgpSubsystem
-from services.agent.lb.gateway.subsystem import GatewaySubsystem
-from services.agent.lb.l2.subsystem import AnnouncerSubsystem
-from services.agent.lb.names.subsystem import open_names
-from services.agent.lb.service_health.subsystem import CheckSubsystem
-from services.agent.lb.sockets.subsystem import SocketSubsystem
-from services.agent.monitoring.connectivity_pods.subsystem import ProbeSubsystem
-from services.agent.monitoring.events.sources import record_events
-from services.agent.monitoring.events.subsystem import EventSubsystem
-from services.agent.monitoring.flows.http.subsystem import HttpFlowSubsystem
-from services.agent.monitoring.flows.subsystem import FlowSubsystem
-from services.agent.monitoring.node_health.pod_paths import PodPathSubsystem
-from services.agent.monitoring.node_health.rollout import RolloutSubsystem, is_agent_running
-from services.agent.monitoring.node_health.subsystem import HealthSubsystem, open_node_health
-from services.agent.network.host.subsystem import HostSubsystem
-from services.agent.network.ipcache.maps import read_ipcache
-from services.agent.network.ipcache.subsystem import IpcacheSubsystem
-from services.agent.network.mesh.subsystem import MeshSubsystem
-from services.agent.network.nat.subsystem import NatSubsystem
-from services.agent.network.node.recovery import RecoverySubsystem
-from services.agent.network.node.subsystem import NodeSubsystem
-from services.agent.network.routes.entry_nodes import EntryNodeSubsystem
-from services.agent.network.routes.subsystem import RouteSubsystem
-from services.agent.pods.cni.deletions import SavedDeletions
-from services.agent.pods.cni.subsystem import CniSubsystem
-from services.agent.pods.endpoint.absent_nodes import AbsentNodeSubsystem
-from services.agent.pods.endpoint.multihoming import MultihomingSubsystem
-from services.agent.pods.endpoint.rejoining import RejoiningSubsystem
-from services.agent.pods.endpoint.subsystem import EndpointSubsystem, PodStore
-from services.agent.pods.gateway_replicas.subsystem import GatewayReplicaSubsystem
-from services.agent.pods.workloads.overrides import FirstOverrides, NodeOverrides
-from services.agent.pods.workloads.redirects import Redirects
-from services.agent.pods.workloads.subsystem import WorkloadSubsystem
-from services.agent.security.dns.listing import FqdnSubsystem
-from services.agent.security.dns.process import DnsProcessSubsystem
-from services.agent.security.dns.subsystem import DnsSubsystem
-from services.agent.security.encryption.datapath import Datapath
-from services.agent.security.encryption.subsystem import EncryptionSubsystem
-from services.agent.security.enrolment import EnrolmentSubsystem
-from services.agent.security.host_firewall.disabled import DisabledHostFirewall
-from services.agent.security.policy.subsystem import PolicySubsystem
-from services.agent.security.proxy.subsystem import ProxySubsystem
-from services.agent.state.lock import lock_node
-from services.agent.state.owner import has_state
-from services.agent.subsystem import Subsystem, merge_loops
+from services.agent.base.state.lock import lock_node
+from services.agent.base.state.owner import has_state
+from services.agent.base.subsystem import Subsystem, merge_loops
+from services.agent.core.api.subsystem import ApiSubsystem
+from services.agent.core.balancer.subsystem import BalancerSubsystem
+from services.agent.core.conntrack.subsystem import ConntrackSubsystem
+from services.agent.core.endpoint.absent_nodes import AbsentNodeSubsystem
+from services.agent.core.endpoint.multihoming import MultihomingSubsystem
+from services.agent.core.endpoint.rejoining import RejoiningSubsystem
+from services.agent.core.endpoint.subsystem import EndpointSubsystem, PodStore
+from services.agent.core.events.sources import record_events
+from services.agent.core.events.subsystem import EventSubsystem
+from services.agent.core.flows.http.subsystem import HttpFlowSubsystem
+from services.agent.core.flows.subsystem import FlowSubsystem
+from services.agent.core.host.subsystem import HostSubsystem
+from services.agent.core.ipcache.maps import read_ipcache
+from services.agent.core.ipcache.subsystem import IpcacheSubsystem
+from services.agent.core.nat.subsystem import NatSubsystem
+from services.agent.core.node.recovery import RecoverySubsystem
+from services.agent.core.node.subsystem import NodeSubsystem
+from services.agent.core.policy.subsystem import PolicySubsystem
+from services.agent.core.routes.entry_nodes import EntryNodeSubsystem
+from services.agent.core.routes.subsystem import RouteSubsystem
+from services.agent.features.announced_addresses import AnnouncementsSubsystem
+from services.agent.features.bgp.subsystem import BgpSubsystem
+from services.agent.features.cni.deletions import SavedDeletions
+from services.agent.features.cni.subsystem import CniSubsystem
+from services.agent.features.connectivity_pods.subsystem import ProbeSubsystem
+from services.agent.features.dns.listing import FqdnSubsystem
+from services.agent.features.dns.process import DnsProcessSubsystem
+from services.agent.features.dns.subsystem import DnsSubsystem
+from services.agent.features.egress.saved import policies_file
+from services.agent.features.encryption.datapath import Datapath
+from services.agent.features.encryption.subsystem import EncryptionSubsystem
+from services.agent.features.enrolment import EnrolmentSubsystem
+from services.agent.features.gateway.subsystem import GatewaySubsystem
+from services.agent.features.gateway_replicas.subsystem import GatewayReplicaSubsystem
+from services.agent.features.host_firewall.disabled import DisabledHostFirewall
+from services.agent.features.l2.subsystem import AnnouncerSubsystem
+from services.agent.features.mesh.subsystem import MeshSubsystem
+from services.agent.features.names.docker import DockerSubsystem
+from services.agent.features.names.subsystem import open_names
+from services.agent.features.node_health.pod_paths import PodPathSubsystem
+from services.agent.features.node_health.rollout import RolloutSubsystem, is_agent_running
+from services.agent.features.node_health.subsystem import HealthSubsystem, open_node_health
+from services.agent.features.proxy.subsystem import ProxySubsystem
+from services.agent.features.service_health.subsystem import CheckSubsystem
+from services.agent.features.sockets.subsystem import SocketSubsystem
+from services.agent.features.workloads.overrides import FirstOverrides, NodeOverrides
+from services.agent.features.workloads.redirects import Redirects
+from services.agent.features.workloads.subsystem import WorkloadSubsystem
 
 log = logging.getLogger(__name__)
 
@@ -220,7 +220,7 @@ def _open_host_firewall(
     """Open the host firewall, which guards the flows of most other subsystems."""
     if not config.host_firewall:
         return DisabledHostFirewall(config, node.bus)
-    from services.agent.security.host_firewall.subsystem import HostFirewallSubsystem
+    from services.agent.features.host_firewall.subsystem import HostFirewallSubsystem
 
     def find(kind: type[R]) -> R:
         return next(each for each in opened if isinstance(each, kind))
@@ -241,11 +241,11 @@ def _open_egress(
         with suppress(OSError):  # it would be outdated when the feature returns
             policies_file(config.state_directory).unlink()
         return
-    from services.agent.egress.address.speaker import KernelClaims
-    from services.agent.egress.address.subsystem import FloatingAddresses
-    from services.agent.egress.gateway.subsystem import EgressGateway
-    from services.agent.egress.policies import EgressPolicies
-    from services.agent.egress.source.subsystem import EgressSource
+    from services.agent.features.egress.address.speaker import KernelClaims
+    from services.agent.features.egress.address.subsystem import FloatingAddresses
+    from services.agent.features.egress.gateway.subsystem import EgressGateway
+    from services.agent.features.egress.policies import EgressPolicies
+    from services.agent.features.egress.source.subsystem import EgressSource
 
     def find(kind: type[R]) -> R:
         return next(each for each in opened if isinstance(each, kind))
@@ -265,11 +265,11 @@ def _open_egress(
 def _open_hubble(config: Config, flows: FlowSubsystem, events: EventSubsystem) -> Iterator[Subsystem]:
     """Yield the enabled Hubble features. They are imported here, because importing them is slow."""
     if config.hubble_socket:
-        from services.agent.monitoring.hubble.subsystem import HubbleSubsystem
+        from services.agent.features.hubble.subsystem import HubbleSubsystem
 
         yield HubbleSubsystem(config, flows, events)
     if config.hubble_export.file_path or config.hubble_export.dynamic_file:
-        from services.agent.monitoring.hubble.export.subsystem import ExportSubsystem
+        from services.agent.features.hubble.export.subsystem import ExportSubsystem
 
         yield ExportSubsystem(config, flows)
 

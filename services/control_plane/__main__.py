@@ -13,9 +13,9 @@ from collections.abc import Sequence
 from signal import SIGINT, SIGTERM
 from typing import NoReturn
 
-from cilia.diagnostics.health import serve_health
-from cilia.errors import Failure
-from cilia.process.lifecycle import Loop, run_service, stop_on_signals, supervise
+from cilia.runtime.diagnostics.health import serve_health
+from cilia.runtime.errors import Failure
+from cilia.runtime.process.lifecycle import Loop, run_service, stop_on_signals, supervise
 from services.control_plane.config import Config
 from services.control_plane.health import CombinedMetrics, find_problems
 from services.control_plane.runner import Runner

@@ -6,9 +6,9 @@ from typing import Final
 
 from msgspec import Struct
 
-from cilia.diagnostics.logs import LogConfig
-from cilia.diagnostics.metrics_tls import MetricsTls
-from cilia.errors import BadConfig
+from cilia.runtime.diagnostics.logs import LogConfig
+from cilia.runtime.diagnostics.metrics_tls import MetricsTls
+from cilia.runtime.errors import BadConfig
 
 REQUIRED: Final = ("ipam", "identity", "policy", "loadbalancer", "recorder", "operator")
 COMPONENTS: Final = (*REQUIRED, "kubernetes", "mesh", "hubble")

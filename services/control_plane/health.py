@@ -2,7 +2,7 @@
 
 from collections.abc import Sequence
 
-from cilia.diagnostics.metrics import Family, Metrics, add_process_metrics
+from cilia.runtime.diagnostics.metrics import Family, Metrics, add_process_metrics
 from services.control_plane.runner import Runner
 
 

@@ -5,13 +5,13 @@ import logging
 from collections.abc import Callable
 from typing import Final
 
-from cilia.concurrency.notify import finishes_within
-from cilia.diagnostics.logs import open_component_log
-from cilia.diagnostics.metrics import Metrics
-from cilia.errors import BadInput, Failure
-from cilia.process.heap import free_frozen_garbage
-from cilia.process.hosting import HOST, Host
-from cilia.process.lifecycle import LoopFailed
+from cilia.runtime.concurrency.notify import finishes_within
+from cilia.runtime.diagnostics.logs import open_component_log
+from cilia.runtime.diagnostics.metrics import Metrics
+from cilia.runtime.errors import BadInput, Failure
+from cilia.runtime.process.heap import free_frozen_garbage
+from cilia.runtime.process.hosting import HOST, Host
+from cilia.runtime.process.lifecycle import LoopFailed
 from services.control_plane.settings import Component
 
 log = logging.getLogger(__name__)

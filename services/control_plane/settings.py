@@ -9,10 +9,19 @@ from dataclasses import dataclass
 from importlib import import_module
 from typing import Any, Final
 
-from cilia.configuration.config import Secret, Setting, Value, Values, load, merge_layers, old_settings_of, settings_of
 from cilia.contracts.names import suggest
-from cilia.errors import BadConfig, BadInput
-from cilia.process.epochs import per_epoch
+from cilia.runtime.configuration.config import (
+    Secret,
+    Setting,
+    Value,
+    Values,
+    load,
+    merge_layers,
+    old_settings_of,
+    settings_of,
+)
+from cilia.runtime.errors import BadConfig, BadInput
+from cilia.runtime.process.epochs import per_epoch
 from services.control_plane.config import COMPONENTS, Config
 
 PLACEHOLDER: Final = "{component}"

@@ -5,8 +5,8 @@ over TCP nor the resolver for Service names.
 from pathlib import Path
 from typing import Final
 
-from cilia.dns.files import NAMES_FILE, PROXY_FILE
-from cilia.process.lifecycle import run_blocking_service
+from cilia.model.dns.files import NAMES_FILE, PROXY_FILE
+from cilia.runtime.process.lifecycle import run_blocking_service
 from services.dns.config import Config
 from services.dns.names.role import NamesRole
 from services.dns.proxy.role import ProxyRole

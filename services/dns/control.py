@@ -8,9 +8,9 @@ from collections.abc import Iterable
 from contextlib import suppress
 from pathlib import Path
 
-from cilia.dns.files import STATUS_SOCKET
-from cilia.errors import Failure
-from cilia.net.readiness import readable
+from cilia.model.dns.files import STATUS_SOCKET
+from cilia.runtime.errors import Failure
+from cilia.runtime.net.readiness import readable
 
 
 class Control:

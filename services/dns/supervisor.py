@@ -12,7 +12,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Final
 
-from cilia.errors import Failure
+from cilia.runtime.errors import Failure
 from services.dns.control import Control
 from services.dns.role import Role
 from services.dns.worker import HEARTBEAT_SECONDS, Worker

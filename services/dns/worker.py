@@ -12,8 +12,8 @@ from typing import Final, NoReturn
 
 import uvloop
 
-from cilia.net.netns import enter
-from cilia.process.lifecycle import stop_on_signals, supervise
+from cilia.runtime.net.netns import enter
+from cilia.runtime.process.lifecycle import stop_on_signals, supervise
 from services.dns.privileges import drop_capabilities, end_with_parent
 from services.dns.role import Role
 

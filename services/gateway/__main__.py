@@ -11,11 +11,11 @@ import socket
 from contextlib import closing, suppress
 from pathlib import Path
 
-from cilia.concurrency.notify import finishes_within
 from cilia.contracts.gateways import PROBE_PORT
-from cilia.errors import Failure
-from cilia.net.gateway_link import SOCKET
-from cilia.process.lifecycle import run_service, stop_on_signals, supervise
+from cilia.envoy.gateway_link import SOCKET
+from cilia.runtime.concurrency.notify import finishes_within
+from cilia.runtime.errors import Failure
+from cilia.runtime.process.lifecycle import run_service, stop_on_signals, supervise
 from services.gateway.config import Config
 from services.gateway.envoy import envoy_command
 from services.gateway.limits import find_limits

@@ -1,7 +1,7 @@
 """Serves resources to one Envoy over delta ADS, in batches.
 
-Unlike :mod:`cilia.xds.server`, it works on changes only, and leaves their order to its caller. One
-message for each cluster would take Envoy quadratic time.
+Unlike :mod:`cilia.envoy.xds.server`, it works on changes only, and leaves their order to its
+caller. One message for each cluster would take Envoy quadratic time.
 """
 
 import asyncio
@@ -13,10 +13,10 @@ from typing import Any, Final
 from grpclib.const import Cardinality, Handler
 from grpclib.server import Stream
 
-from cilia.concurrency.notify import Broadcast, Wakeup
-from cilia.xds.schema import DeltaDiscoveryRequest, DeltaDiscoveryResponse
-from cilia.xds.server import METHOD
-from cilia.xds.session import CLUSTER, LISTENER, SECRET, Key, Resource
+from cilia.envoy.xds.schema import DeltaDiscoveryRequest, DeltaDiscoveryResponse
+from cilia.envoy.xds.server import METHOD
+from cilia.envoy.xds.session import CLUSTER, LISTENER, SECRET, Key, Resource
+from cilia.runtime.concurrency.notify import Broadcast, Wakeup
 
 BATCH: Final = 1000
 _WILDCARD_TYPES: Final = (CLUSTER, LISTENER)

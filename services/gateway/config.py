@@ -4,7 +4,7 @@ from typing import Annotated
 
 from msgspec import Meta, Struct
 
-from cilia.diagnostics.logs import LogConfig
+from cilia.runtime.diagnostics.logs import LogConfig
 
 
 class Config(Struct, frozen=True, kw_only=True):

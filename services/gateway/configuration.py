@@ -14,7 +14,7 @@ import msgspec
 
 from cilia.contracts.gateway_routes import GatewayRoute
 from cilia.contracts.gateways import GatewayPart
-from cilia.net.gateway_link import (
+from cilia.envoy.gateway_link import (
     DENIAL_KINDS,
     MAX_REASON_CHARACTERS,
     DeniedBackends,
@@ -24,9 +24,9 @@ from cilia.net.gateway_link import (
     needs_of,
     split_backends_name,
 )
-from cilia.proxy.files import LogSettings
-from cilia.proxy.gateway_log import access_logs
-from cilia.xds.session import Key
+from cilia.envoy.gateway_log import access_logs
+from cilia.envoy.xds.session import Key
+from cilia.model.http.files import LogSettings
 from services.gateway.delivery import Delivery, Rejected
 from services.gateway.resources.environment import Environment, safe_upgrades
 from services.gateway.resources.translator import Translator

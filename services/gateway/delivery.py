@@ -5,8 +5,8 @@ import time
 from collections.abc import Mapping, Set
 from typing import Final
 
-from cilia.concurrency.notify import finishes_within
-from cilia.xds.session import CLUSTER, ENDPOINTS, LISTENER, ROUTES, SECRET, Key, Resource
+from cilia.envoy.xds.session import CLUSTER, ENDPOINTS, LISTENER, ROUTES, SECRET, Key, Resource
+from cilia.runtime.concurrency.notify import finishes_within
 from services.gateway.envoy import Envoy
 from services.gateway.resources.hosts import misdirected_host, route_table
 

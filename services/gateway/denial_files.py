@@ -10,7 +10,7 @@ from pathlib import Path
 
 import msgspec
 
-from cilia.net.gateway_link import DeniedBackends, EntryKey, EntryKind
+from cilia.envoy.gateway_link import DeniedBackends, EntryKey, EntryKind
 from services.gateway.resources.denials import CLIENTS_DIRECTORY, INVERTED
 
 

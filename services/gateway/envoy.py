@@ -20,7 +20,7 @@ from urllib.parse import quote
 import msgspec
 from grpclib.server import Server
 
-from cilia.concurrency.notify import finishes_within
+from cilia.runtime.concurrency.notify import finishes_within
 from services.gateway.ads import Ads
 from services.gateway.limits import Limits
 from services.gateway.resources.startup import bootstrap

@@ -1,4 +1,4 @@
-"""The replica's end of its connection to the agent (:mod:`cilia.net.gateway_link`)."""
+"""The replica's end of its connection to the agent (:mod:`cilia.envoy.gateway_link`)."""
 
 import asyncio
 import logging
@@ -11,8 +11,8 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from cilia.concurrency.notify import Wakeup
-from cilia.net.gateway_link import MAX_UPDATE_BYTES, Requests, Status, Update, encode_frame, read_frame
+from cilia.envoy.gateway_link import MAX_UPDATE_BYTES, Requests, Status, Update, encode_frame, read_frame
+from cilia.runtime.concurrency.notify import Wakeup
 
 log = logging.getLogger(__name__)
 

@@ -8,8 +8,8 @@ from contextlib import closing, suppress
 from http import HTTPStatus
 from typing import Final
 
-from cilia.diagnostics.health import PROMETHEUS_MIME, REQUEST_SECONDS, TEXT_MIME, http_response
-from cilia.diagnostics.metrics import Metrics, Series
+from cilia.runtime.diagnostics.health import PROMETHEUS_MIME, REQUEST_SECONDS, TEXT_MIME, http_response
+from cilia.runtime.diagnostics.metrics import Metrics, Series
 from services.gateway.supervisor import Supervisor
 from services.gateway.traffic import read_traffic
 

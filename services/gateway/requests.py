@@ -7,9 +7,9 @@ from collections.abc import Callable
 from contextlib import suppress
 from typing import Final
 
-from cilia.net.gateway_link import Requests
-from cilia.proxy.access_log import MAX_LINE
-from cilia.proxy.gateway_log import ALL, SHARE_KEYS, is_server_error
+from cilia.envoy.access_log import MAX_LINE
+from cilia.envoy.gateway_link import Requests
+from cilia.envoy.gateway_log import ALL, SHARE_KEYS, is_server_error
 from services.gateway.envoy import FLUSH_SECONDS, Envoy
 
 LINES_PER_SECOND: Final = 100

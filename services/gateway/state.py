@@ -15,8 +15,8 @@ from typing import Final
 
 import msgspec
 
-from cilia.files.disk import replace_file
-from cilia.net.gateway_link import DENIAL_KINDS, EntryKey, EntryKind, Update
+from cilia.envoy.gateway_link import DENIAL_KINDS, EntryKey, EntryKind, Update
+from cilia.runtime.files.disk import replace_file
 
 log = logging.getLogger(__name__)
 

@@ -9,10 +9,10 @@ from itertools import islice
 from pathlib import Path
 from typing import Final
 
-from cilia.concurrency.backoff import Backoff
-from cilia.concurrency.notify import Wakeup
-from cilia.diagnostics.metrics import counter
-from cilia.net.gateway_link import MAX_REASON_CHARACTERS, MAX_REFUSED, EntryKey, Status, Update
+from cilia.envoy.gateway_link import MAX_REASON_CHARACTERS, MAX_REFUSED, EntryKey, Status, Update
+from cilia.runtime.concurrency.backoff import Backoff
+from cilia.runtime.concurrency.notify import Wakeup
+from cilia.runtime.diagnostics.metrics import counter
 from services.gateway.configuration import Configuration
 from services.gateway.delivery import Delivery, Rejected
 from services.gateway.denial_files import DenialFiles

@@ -9,24 +9,24 @@ from functools import lru_cache
 from typing import NoReturn
 
 from cilia.bus import connect_bus
+from cilia.bus.rpc.calls import Calls, serve, serve_alone
+from cilia.bus.rpc.discovery import DiscoveryResponder
+from cilia.bus.rpc.reports import BUILD, report_calls
+from cilia.bus.rpc.settings import RunningSettings
 from cilia.client.session import Session
 from cilia.contracts.messages import Empty, OwnCertificate
 from cilia.contracts.replicas import PROCESS_CERTIFICATE, REPLICA_STATUS, ReplicaStatus
 from cilia.contracts.tables import NODES, ONE_SHARD, STALE_NODES, with_agents
-from cilia.diagnostics.health import serve_health
-from cilia.diagnostics.metrics import Metrics, add_process_metrics
-from cilia.diagnostics.telemetry import open_telemetry
-from cilia.hubble.api import hubble_api
-from cilia.net.tls import own_certificate
-from cilia.process.epochs import per_epoch
-from cilia.process.hosting import open_stop_event, report_started
-from cilia.process.lifecycle import Loop, run_service, supervise
-from cilia.relay.agents import ClusterAgents
-from cilia.relay.relay import Relay
-from cilia.rpc.calls import Calls, serve, serve_alone
-from cilia.rpc.discovery import DiscoveryResponder
-from cilia.rpc.reports import BUILD, report_calls
-from cilia.rpc.settings import RunningSettings
+from cilia.flows.hubble.api import hubble_api
+from cilia.flows.relay.agents import ClusterAgents
+from cilia.flows.relay.relay import Relay
+from cilia.runtime.diagnostics.health import serve_health
+from cilia.runtime.diagnostics.metrics import Metrics, add_process_metrics
+from cilia.runtime.diagnostics.telemetry import open_telemetry
+from cilia.runtime.net.tls import own_certificate
+from cilia.runtime.process.epochs import per_epoch
+from cilia.runtime.process.hosting import open_stop_event, report_started
+from cilia.runtime.process.lifecycle import Loop, run_service, supervise
 from cilia.table.subscriber import TableSubscriber
 from services.hubble.api import api_loops
 from services.hubble.config import Config

@@ -1,4 +1,4 @@
-"""Serves Hubble's gRPC API (:mod:`cilia.hubble`) with the flows of all nodes."""
+"""Serves Hubble's gRPC API (:mod:`cilia.flows.hubble`) with the flows of all nodes."""
 
 from ipaddress import ip_address
 from pathlib import Path
@@ -6,12 +6,12 @@ from typing import Final
 
 from msgspec import Struct
 
-from cilia.diagnostics.metrics import Metrics
-from cilia.errors import BadConfig
-from cilia.hubble.transport import GrpcServer, Services
-from cilia.net.listener import listen
-from cilia.net.tls import Credentials
-from cilia.process.lifecycle import Loop
+from cilia.flows.hubble.transport import GrpcServer, Services
+from cilia.runtime.diagnostics.metrics import Metrics
+from cilia.runtime.errors import BadConfig
+from cilia.runtime.net.listener import listen
+from cilia.runtime.net.tls import Credentials
+from cilia.runtime.process.lifecycle import Loop
 from services.hubble.clients import Clients
 
 UNIX: Final = "unix:"

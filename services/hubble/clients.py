@@ -11,8 +11,8 @@ from pathlib import Path
 from typing import Any
 
 from cilia.contracts.principals import PEOPLE, read_principal
-from cilia.net.tls import common_name
-from cilia.pki.revoked import RevokedSerials
+from cilia.runtime.net.tls import common_name
+from cilia.runtime.pki.revoked import RevokedSerials
 
 
 class Clients:

@@ -6,9 +6,9 @@ import socket
 from msgspec import Struct
 
 from cilia.bus import BusConfig
-from cilia.configuration.config import Sources
-from cilia.diagnostics.logs import LogConfig
-from cilia.diagnostics.telemetry import TelemetryConfig
+from cilia.runtime.configuration.config import Sources
+from cilia.runtime.diagnostics.logs import LogConfig
+from cilia.runtime.diagnostics.telemetry import TelemetryConfig
 from services.hubble.api import ApiConfig
 from services.hubble.history.config import HistoryConfig
 from services.hubble.otlp.config import OtlpConfig

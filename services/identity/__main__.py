@@ -13,16 +13,16 @@ from cilia.contracts.identity_service import IDENTITY_OWNERS
 from cilia.contracts.keys import Keys
 from cilia.contracts.pod_names import POD_NAMES
 from cilia.contracts.tables import ADDRESSES, ENDPOINTS, IDENTITIES, PREFIXES
-from cilia.diagnostics.metrics import Metrics
-from cilia.label_filter import read_label_filter
-from cilia.process.epochs import per_epoch
-from cilia.process.lifecycle import run_service
-from cilia.replica.informer import Informer
-from cilia.replica.optional_tables import OptionalTables
-from cilia.replica.resources import open_resources
-from cilia.replica.service import Replica
-from cilia.replica.watches.server import WatchServer
-from cilia.replica.witnesses import Witnesses
+from cilia.model.label_filter import read_label_filter
+from cilia.runtime.diagnostics.metrics import Metrics
+from cilia.runtime.process.epochs import per_epoch
+from cilia.runtime.process.lifecycle import run_service
+from cilia.store.replica.informer import Informer
+from cilia.store.replica.optional_tables import OptionalTables
+from cilia.store.replica.resources import open_resources
+from cilia.store.replica.service import Replica
+from cilia.store.replica.watches.server import WatchServer
+from cilia.store.replica.witnesses import Witnesses
 from cilia.table.churn import SparseBeaconPublisher
 from cilia.table.publisher import TablePublisher
 from services.identity.address_writer import AddressWriter

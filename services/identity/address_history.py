@@ -10,10 +10,10 @@ from collections import deque
 from collections.abc import Callable, Iterator
 from typing import Final, NamedTuple
 
-from cilia.concurrency.notify import Wakeup
-from cilia.concurrency.split_dict import SplitDict
 from cilia.contracts.identity_service import LOCATED_SECONDS, PodsChanged, PreviousPod
 from cilia.contracts.tables import Endpoint
+from cilia.runtime.concurrency.notify import Wakeup
+from cilia.runtime.concurrency.split_dict import SplitDict
 
 KEEP_SECONDS: Final = 120.0
 MAX_ENDED: Final = 65_536

@@ -10,8 +10,8 @@ from ipaddress import ip_network
 from cilia.contracts.identities import Reserved
 from cilia.contracts.labels import Labels, canonical, node
 from cilia.contracts.tables import Node
-from cilia.policy.engine.reserved import labels_of_prefix
-from cilia.policy.engine.rules import CIDR, parse_prefix
+from cilia.model.policy.engine.reserved import labels_of_prefix
+from cilia.model.policy.engine.rules import CIDR, parse_prefix
 from services.identity.errors import BadField
 
 

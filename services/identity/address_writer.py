@@ -13,13 +13,13 @@ from typing import Final
 
 import msgspec
 
-from cilia.concurrency.notify import finishes_within
 from cilia.contracts.ids import Revision
 from cilia.contracts.keys import Keys
 from cilia.contracts.node_addresses import Criterion, address_keys
-from cilia.errors import Refused
-from cilia.kvstore import Etcd, Txn, absent, delete, put, unchanged
-from cilia.policy.engine.node_criteria import SERVER_KINDS
+from cilia.model.policy.engine.node_criteria import SERVER_KINDS
+from cilia.runtime.concurrency.notify import finishes_within
+from cilia.runtime.errors import Refused
+from cilia.store.kvstore import Etcd, Txn, absent, delete, put, unchanged
 from services.identity.allocator import Allocator
 from services.identity.cache import IdentityCache
 from services.identity.errors import BadField

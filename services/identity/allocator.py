@@ -11,13 +11,13 @@ from dataclasses import dataclass, field
 from random import Random
 from typing import Final
 
-from cilia.concurrency.backoff import Backoff
-from cilia.concurrency.deadline import DeadlineExceeded
 from cilia.contracts.identities import PREFIX_SCOPE
 from cilia.contracts.ids import Identity, Revision
 from cilia.contracts.keys import Keys
-from cilia.errors import TooContended, Unavailable
-from cilia.kvstore import Etcd, Op, Txn, absent, delete, get, put, unchanged, value_is
+from cilia.runtime.concurrency.backoff import Backoff
+from cilia.runtime.concurrency.deadline import DeadlineExceeded
+from cilia.runtime.errors import TooContended, Unavailable
+from cilia.store.kvstore import Etcd, Op, Txn, absent, delete, get, put, unchanged, value_is
 from services.identity.cache import IdentityCache
 from services.identity.errors import IdentitiesExhausted
 from services.identity.member import Member
@@ -59,7 +59,7 @@ class Allocator:
 
     The pods of a new Deployment arrive together. One request creates the identity while the others
     wait. The waiting requests only read the identity's keys, so they can then commit as a batch
-    (cilia.kvstore.group_commit).
+    (cilia.store.kvstore.group_commit).
     """
 
     etcd: Etcd

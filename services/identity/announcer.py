@@ -13,7 +13,7 @@ import msgspec
 
 from cilia.bus import Bus
 from cilia.contracts.pod_names import POD_NAMES
-from cilia.errors import Unavailable
+from cilia.runtime.errors import Unavailable
 from services.identity.address_history import AddressHistory
 
 log = logging.getLogger(__name__)

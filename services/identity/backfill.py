@@ -11,9 +11,9 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from typing import Final
 
-from cilia.concurrency.notify import finishes_within
 from cilia.contracts.identities import Reserved
-from cilia.errors import Refused, Unavailable
+from cilia.runtime.concurrency.notify import finishes_within
+from cilia.runtime.errors import Refused, Unavailable
 from services.identity.address_labels import has_reserved, is_remote_node_labels
 from services.identity.allocator import Allocator
 from services.identity.cache import IdentityCache

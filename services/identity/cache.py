@@ -13,7 +13,6 @@ from typing import Any, Final, Self
 
 import msgspec
 
-from cilia.concurrency.notify import Broadcast
 from cilia.contracts.identities import FIRST_ALLOCATED, PREFIX_SCOPE, Numbering, Reserved, node_range, prefix_range
 from cilia.contracts.ids import EndpointId, Identity, NodeName, Revision
 from cilia.contracts.keys import Keys
@@ -32,10 +31,11 @@ from cilia.contracts.tables import (
     PolicyObject,
     PrefixRow,
 )
-from cilia.policy.engine.service_index import ServiceIndex
-from cilia.policy.engine.service_peers import listed_prefixes
-from cilia.policy.stored.policies import node_criteria_of, services_of, stored_prefixes
-from cilia.replica.cache import RowChange
+from cilia.model.policy.engine.service_index import ServiceIndex
+from cilia.model.policy.engine.service_peers import listed_prefixes
+from cilia.model.policy.stored.policies import node_criteria_of, services_of, stored_prefixes
+from cilia.runtime.concurrency.notify import Broadcast
+from cilia.store.replica.cache import RowChange
 from services.identity.address_history import AddressHistory
 from services.identity.address_labels import has_reserved, node_labels, node_prefixes, prefix_labels, prefix_of
 from services.identity.endpoints import EndpointIndex

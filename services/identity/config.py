@@ -5,9 +5,9 @@ from ipaddress import ip_address, ip_network
 
 from cilia.contracts.identities import Numbering
 from cilia.contracts.node_addresses import Criterion, CriterionKind
-from cilia.errors import BadConfig
-from cilia.policy.explain.prohibited import is_martian
-from cilia.replica.config import ReplicaConfig
+from cilia.model.policy.explain.prohibited import is_martian
+from cilia.runtime.errors import BadConfig
+from cilia.store.replica.config import ReplicaConfig
 
 
 class Config(ReplicaConfig, frozen=True, kw_only=True):

@@ -10,8 +10,6 @@ from typing import Any
 
 from msgspec.structs import replace
 
-from cilia.concurrency.split_dict import SplitDict
-from cilia.concurrency.time_slice import Steps, drain
 from cilia.contracts.ids import Identity, Revision
 from cilia.contracts.mesh import cluster_of
 from cilia.contracts.pod_names import POD_NAMES, PodNames
@@ -25,7 +23,9 @@ from cilia.contracts.tables import (
     PodKey,
     owner_number,
 )
-from cilia.replica.cache import RowChange
+from cilia.runtime.concurrency.split_dict import SplitDict
+from cilia.runtime.concurrency.time_slice import Steps, drain
+from cilia.store.replica.cache import RowChange
 from services.identity.address_history import AddressHistory
 
 Change = RowChange[Any, Any]

@@ -2,7 +2,7 @@
 
 ::
 
-    Refused                     (cilia.errors)
+    Refused                     (cilia.runtime.errors)
     +-- IdentitiesExhausted     every identity in the cluster's range is in use
     +-- AddressOutsideBlocks          an endpoint's address is outside its node's blocks
     +-- BadField                a field of the request is invalid
@@ -12,7 +12,7 @@ from collections.abc import Sequence
 
 from cilia.contracts.ids import NodeName
 from cilia.contracts.messages import Problem, ProblemCode
-from cilia.errors import Refused
+from cilia.runtime.errors import Refused
 
 
 class IdentitiesExhausted(Refused):

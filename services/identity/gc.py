@@ -8,9 +8,9 @@ from typing import assert_never
 
 from cilia.contracts.ids import Identity, Revision
 from cilia.contracts.keys import Keys
-from cilia.diagnostics.metrics import counter
-from cilia.errors import Unavailable
-from cilia.kvstore import Etcd, Txn, TxnResult, absent, absent_prefix, delete, get, put, unchanged, value_is
+from cilia.runtime.diagnostics.metrics import counter
+from cilia.runtime.errors import Unavailable
+from cilia.store.kvstore import Etcd, Txn, TxnResult, absent, absent_prefix, delete, get, put, unchanged, value_is
 from services.identity.cache import IdentityCache
 from services.identity.gc_plan import Delete, Mark, Step, Unmark, plan_round, recent_prefixes
 

@@ -14,8 +14,8 @@ from typing import Final
 from cilia.contracts.ids import Revision
 from cilia.contracts.keys import Keys
 from cilia.contracts.node_addresses import Criterion, CriterionKind, held_keys
-from cilia.policy.engine.node_criteria import SERVER_KINDS
-from cilia.policy.engine.rules import parse_prefix
+from cilia.model.policy.engine.node_criteria import SERVER_KINDS
+from cilia.model.policy.engine.rules import parse_prefix
 
 RESERVATION_SECONDS: Final = 60.0
 """Time for which the criteria of a policy that is about to be stored are held."""

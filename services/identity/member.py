@@ -14,8 +14,8 @@ import msgspec
 from cilia.contracts.ids import Incarnation, NodeName, Revision
 from cilia.contracts.keys import Keys
 from cilia.contracts.tables import Node
-from cilia.errors import NotRegistered
-from cilia.kvstore import Compare, Op, TxnResult, created_at, get, unchanged
+from cilia.runtime.errors import NotRegistered
+from cilia.store.kvstore import Compare, Op, TxnResult, created_at, get, unchanged
 from services.identity.errors import AddressOutsideBlocks
 
 _NODE_DECODER: Final = msgspec.json.Decoder(Node)

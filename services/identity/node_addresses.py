@@ -15,9 +15,9 @@ from cilia.contracts.labels import canonical
 from cilia.contracts.node_addresses import AddressLabels, Criterion, CriterionKind
 from cilia.contracts.node_labels import NodeLabels, selectable_labels
 from cilia.contracts.tables import Node
-from cilia.policy.engine.node_criteria import API_SERVER, SERVER_KINDS, NodeCriteria
-from cilia.policy.engine.reserved import labels_of_prefix
-from cilia.policy.engine.rules import Prefix, parse_prefix
+from cilia.model.policy.engine.node_criteria import API_SERVER, SERVER_KINDS, NodeCriteria
+from cilia.model.policy.engine.reserved import labels_of_prefix
+from cilia.model.policy.engine.rules import Prefix, parse_prefix
 from services.identity.address_labels import node_labels, node_prefixes
 
 _canonical: Final = lru_cache(maxsize=4096)(canonical)

@@ -13,8 +13,8 @@ import msgspec
 
 from cilia.contracts.identities import Numbering
 from cilia.contracts.keys import Keys
-from cilia.errors import BadConfig
-from cilia.kvstore import Etcd, Txn, absent, absent_prefix, connect_kvstore, put, unchanged
+from cilia.runtime.errors import BadConfig
+from cilia.store.kvstore import Etcd, Txn, absent, absent_prefix, connect_kvstore, put, unchanged
 from services.identity.config import Config
 
 log = logging.getLogger(__name__)

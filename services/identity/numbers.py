@@ -8,7 +8,7 @@ from typing import Final
 from cilia.contracts.identities import CLUSTER_ID_BITS, Numbering, Reserved
 from cilia.contracts.ids import Identity
 from cilia.contracts.labels import Labels
-from cilia.errors import BadConfig
+from cilia.runtime.errors import BadConfig
 
 RANDOM_ATTEMPTS: Final = 16
 """Number of random tries before a linear search. If half the range is in use, all of them fail in

@@ -4,11 +4,11 @@ import asyncio
 from collections.abc import Awaitable, Callable
 from typing import Final
 
-from cilia.concurrency.notify import finishes_within
 from cilia.contracts.messages import Problem, ProblemCode
-from cilia.errors import Refused
-from cilia.replica.barrier import Barrier, Recovering
-from cilia.replica.marks import Step
+from cilia.runtime.concurrency.notify import finishes_within
+from cilia.runtime.errors import Refused
+from cilia.store.replica.barrier import Barrier, Recovering
+from cilia.store.replica.marks import Step
 
 POLL_SECONDS: Final = 0.05
 NEW_POD_SECONDS: Final = 1.0

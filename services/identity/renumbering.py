@@ -22,13 +22,13 @@ from dataclasses import dataclass
 from typing import Final
 
 from cilia.bus import Bus
-from cilia.concurrency.time_slice import TimeSlice
 from cilia.contracts.agent import AGENT_ENDPOINT_REPUBLISH, EndpointReference
 from cilia.contracts.identities import Numbering
 from cilia.contracts.ids import Identity, NodeName, Revision
 from cilia.contracts.realisation import POLICY_KNOWN, WaitKnown
 from cilia.contracts.tables import Endpoint
-from cilia.errors import Refused, Unavailable
+from cilia.runtime.concurrency.time_slice import TimeSlice
+from cilia.runtime.errors import Refused, Unavailable
 from services.identity.allocator import Allocator
 from services.identity.gc import IdentityGC
 from services.identity.numbering import store_if_absent

@@ -8,14 +8,14 @@ from typing import Final
 
 import msgspec
 
+from cilia.bus.rpc.calls import Calls
 from cilia.contracts.identity_service import IDENTITY_REPUBLISH, Republished, RepublishEndpoints
 from cilia.contracts.ids import Identity
 from cilia.contracts.labels import canonical, named_port_labels
 from cilia.contracts.messages import Problem, ProblemCode
 from cilia.contracts.tables import Endpoint
-from cilia.errors import Refused
-from cilia.kvstore import put
-from cilia.rpc.calls import Calls
+from cilia.runtime.errors import Refused
+from cilia.store.kvstore import put
 from services.identity.errors import BadField
 from services.identity.member import Blocks, Member
 from services.identity.requests import Requests, check_endpoint, identity_relevant_labels, reject_spoofed_labels

@@ -9,7 +9,7 @@ from typing import Final
 
 import msgspec
 
-from cilia.concurrency.time_slice import run_sliced
+from cilia.bus.rpc.calls import Calls
 from cilia.contracts import identity_service
 from cilia.contracts.flow_events import labels_in_flows
 from cilia.contracts.gateway_labels import GATEWAY_KEY, INGRESS, gateway_of
@@ -57,11 +57,11 @@ from cilia.contracts.names import (
 from cilia.contracts.node_addresses import Criterion
 from cilia.contracts.pod_names import MAX_NAMES, NAME_IN_WORDS, find_membership_problem, is_dns_name
 from cilia.contracts.tables import NOBODY, Endpoint
-from cilia.errors import Unavailable
-from cilia.kvstore import Etcd, Op, Txn, put
-from cilia.label_filter import LabelFilter
-from cilia.replica.barrier import Barrier
-from cilia.rpc.calls import Calls
+from cilia.model.label_filter import LabelFilter
+from cilia.runtime.concurrency.time_slice import run_sliced
+from cilia.runtime.errors import Unavailable
+from cilia.store.kvstore import Etcd, Op, Txn, put
+from cilia.store.replica.barrier import Barrier
 from services.identity.address_labels import prefix_labels
 from services.identity.address_writer import reserve_criteria
 from services.identity.allocator import Allocator
@@ -98,7 +98,7 @@ class Requests:
 
     @property
     def calls(self) -> Calls:
-        """The request handlers by name, for :func:`cilia.rpc.calls.serve`."""
+        """The request handlers by name, for :func:`cilia.bus.rpc.calls.serve`."""
         return {
             **identity_service.IDENTITY_ALLOCATE.handled_by(self.allocate),
             **identity_service.IDENTITY_PREFIXES.handled_by(self.prefixes),

@@ -2,7 +2,7 @@
 
 These are the endpoints, their identities, and the cluster ID with its bit width. They must not
 revert to the backup, because the pods are still running. Records of remote clusters are left out,
-because the mesh component imports them again. See :mod:`cilia.replica.live_rows`.
+because the mesh component imports them again. See :mod:`cilia.store.replica.live_rows`.
 """
 
 from collections.abc import Iterator
@@ -11,7 +11,7 @@ import msgspec
 
 from cilia.contracts.keys import Keys
 from cilia.contracts.node_addresses import address_keys
-from cilia.replica.live_rows import LiveRows
+from cilia.store.replica.live_rows import LiveRows
 from services.identity.cache import IdentityCache
 from services.identity.holds import held_key
 

@@ -5,9 +5,9 @@ from typing import Final
 
 import msgspec
 
-from cilia.concurrency.time_slice import Steps
 from cilia.contracts.identity_service import EndpointSearch, PodsLocated
 from cilia.contracts.tables import Endpoint
+from cilia.runtime.concurrency.time_slice import Steps
 from services.identity.endpoints import EndpointIndex
 
 PAGE_BYTES: Final = 400_000

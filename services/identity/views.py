@@ -6,7 +6,7 @@ from cilia.contracts.ids import Identity
 from cilia.contracts.mesh import cluster_of
 from cilia.contracts.tables import IDENTITIES, Endpoint, EndpointKey, IdentityRow
 from cilia.contracts.watches import WATCH_IDENTITIES, WATCH_PODS, IdentityItem, PodItem
-from cilia.replica.watches.view import View
+from cilia.store.replica.watches.view import View
 from cilia.table.publisher import TablePublisher
 
 

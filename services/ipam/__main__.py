@@ -12,15 +12,15 @@ from typing import NoReturn
 from cilia.contracts.ipam import IPAM_GROW, IPAM_SUBNET
 from cilia.contracts.keys import Keys
 from cilia.contracts.tables import NODES, POOLS, STALE_NODES
-from cilia.diagnostics.metrics import Metrics
-from cilia.process.epochs import per_epoch
-from cilia.process.lifecycle import run_service
-from cilia.replica.informer import Informer
-from cilia.replica.leadership import leader_fence
-from cilia.replica.resources import Resources, open_resources
-from cilia.replica.service import Replica
-from cilia.replica.watches.server import WatchServer
-from cilia.replica.witnesses import Witnesses
+from cilia.runtime.diagnostics.metrics import Metrics
+from cilia.runtime.process.epochs import per_epoch
+from cilia.runtime.process.lifecycle import run_service
+from cilia.store.replica.informer import Informer
+from cilia.store.replica.leadership import leader_fence
+from cilia.store.replica.resources import Resources, open_resources
+from cilia.store.replica.service import Replica
+from cilia.store.replica.watches.server import WatchServer
+from cilia.store.replica.witnesses import Witnesses
 from cilia.table.publisher import TablePublisher
 from services.ipam.cache import IpamCache
 from services.ipam.config import Config

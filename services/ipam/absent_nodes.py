@@ -10,14 +10,14 @@ import msgspec
 from msgspec.structs import replace
 
 from cilia.bus import Bus
+from cilia.bus.rpc.fanout import Fanout
 from cilia.contracts.ids import NodeName
 from cilia.contracts.keys import Keys
 from cilia.contracts.recovery import AGENT_RECOVERY, AskRecovery, NodeRecovery
-from cilia.errors import Unavailable
-from cilia.kvstore import Etcd, Txn, put, unchanged
-from cilia.replica.barrier import Barrier, Recovering
-from cilia.replica.marks import Step
-from cilia.rpc.fanout import Fanout
+from cilia.runtime.errors import Unavailable
+from cilia.store.kvstore import Etcd, Txn, put, unchanged
+from cilia.store.replica.barrier import Barrier, Recovering
+from cilia.store.replica.marks import Step
 from services.ipam.cache import IpamCache, read_node
 from services.ipam.recovery_poll import RESPONSE_SECONDS
 

@@ -11,8 +11,6 @@ from typing import Any, Final, NamedTuple, Self
 
 import msgspec
 
-from cilia.allocation.pod_pools import check_stored
-from cilia.concurrency.notify import Wakeup
 from cilia.contracts.ids import NodeName, Revision
 from cilia.contracts.keys import Block, FormerGrant, Keys
 from cilia.contracts.mesh import Membership, Remote
@@ -20,8 +18,10 @@ from cilia.contracts.node_labels import NodeLabels
 from cilia.contracts.pod_pools import PodPoolSpec
 from cilia.contracts.service_objects import ServiceObject
 from cilia.contracts.tables import NODES, POOLS, STALE_NODES, Node, Pool, Staleness
-from cilia.replica.cache import RowChange
-from cilia.replica.live_rows import LiveRows
+from cilia.model.allocation.pod_pools import check_stored
+from cilia.runtime.concurrency.notify import Wakeup
+from cilia.store.replica.cache import RowChange
+from cilia.store.replica.live_rows import LiveRows
 from services.ipam.encryption.cache import EncryptionCache
 from services.ipam.errors import NoSuchPool
 from services.ipam.pools import AddressPool

@@ -4,8 +4,8 @@ from ipaddress import IPv4Network
 from typing import ClassVar, Literal
 
 from cilia.contracts.encryption import DEFAULT_PORT
-from cilia.errors import BadConfig
-from cilia.replica.config import ReplicaConfig
+from cilia.runtime.errors import BadConfig
+from cilia.store.replica.config import ReplicaConfig
 
 
 class Config(ReplicaConfig, frozen=True, kw_only=True):

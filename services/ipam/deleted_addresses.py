@@ -10,7 +10,7 @@ from typing import Final
 
 from cilia.contracts.keys import Keys
 from cilia.contracts.tables import Node
-from cilia.kvstore import Etcd, OutOfSpace
+from cilia.store.kvstore import Etcd, OutOfSpace
 
 KEEP_SECONDS: Final = 7 * 86_400
 

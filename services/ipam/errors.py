@@ -2,7 +2,7 @@
 
 ::
 
-    Refused                 (cilia.errors)
+    Refused                 (cilia.runtime.errors)
     +-- PoolExhausted       no free block
     +-- BlockQuotaExceeded      the node has reached its quota of the pool
     +-- NoSuchPool
@@ -22,7 +22,7 @@ from collections.abc import Iterable
 from cilia.contracts.ids import NodeName
 from cilia.contracts.messages import Problem, ProblemCode
 from cilia.contracts.tables import Endpoint
-from cilia.errors import Refused
+from cilia.runtime.errors import Refused
 
 
 class PoolExhausted(Refused):

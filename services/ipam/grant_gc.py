@@ -16,8 +16,8 @@ import msgspec
 
 from cilia.contracts.ids import NodeName
 from cilia.contracts.keys import Keys
-from cilia.errors import Unavailable
-from cilia.kvstore import Etcd, Txn, absent, delete, put, unchanged
+from cilia.runtime.errors import Unavailable
+from cilia.store.kvstore import Etcd, Txn, absent, delete, put, unchanged
 from services.ipam.cache import IpamCache, LastGrant
 
 log = logging.getLogger(__name__)

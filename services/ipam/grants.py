@@ -18,14 +18,14 @@ from typing import Final, NamedTuple, TypeVar
 
 import msgspec
 
-from cilia.concurrency.backoff import Backoff
 from cilia.contracts.ids import Incarnation, NodeName, Revision, history_of
 from cilia.contracts.ipam import ClaimSubnet, Granted, GrowBlocks, RegisterNode
 from cilia.contracts.keys import Block, FormerGrant, Keys
 from cilia.contracts.pod_pools import SUBNET_PREFIX
 from cilia.contracts.tables import Endpoint, Node
-from cilia.errors import NotRegistered, TooContended
-from cilia.kvstore import Compare, Etcd, Txn, absent, delete, get, put, unchanged, unchanged_prefix, value_is
+from cilia.runtime.concurrency.backoff import Backoff
+from cilia.runtime.errors import NotRegistered, TooContended
+from cilia.store.kvstore import Compare, Etcd, Txn, absent, delete, get, put, unchanged, unchanged_prefix, value_is
 from services.ipam.cache import IpamCache
 from services.ipam.errors import (
     AddressNotFree,

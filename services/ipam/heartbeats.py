@@ -14,6 +14,7 @@ from typing import Final, assert_never
 import msgspec
 
 from cilia.bus import Bus
+from cilia.bus.rpc.calls import Calls, serve_alone
 from cilia.contracts.builds import Build, BuildGroup, group_by_build
 from cilia.contracts.ids import Incarnation, NodeName, history_of
 from cilia.contracts.ipam import IPAM_HEARTBEAT, Heartbeat
@@ -21,10 +22,9 @@ from cilia.contracts.keys import Keys
 from cilia.contracts.messages import Empty
 from cilia.contracts.summaries import IPAM_SUMMARIES, ListSummaries, SummaryPage
 from cilia.contracts.tables import Staleness
-from cilia.diagnostics.metrics import counter
-from cilia.errors import NotRegistered, Refused, Unavailable
-from cilia.kvstore import Compare, Etcd, Txn, absent, delete, present, put, unchanged
-from cilia.rpc.calls import Calls, serve_alone
+from cilia.runtime.diagnostics.metrics import counter
+from cilia.runtime.errors import NotRegistered, Refused, Unavailable
+from cilia.store.kvstore import Compare, Etcd, Txn, absent, delete, present, put, unchanged
 from services.ipam.cache import IpamCache
 from services.ipam.liveness import ClearStale, Liveness, MarkStale, RemoveDead
 from services.ipam.removal import NodeRemover

@@ -7,8 +7,8 @@ from cilia.contracts.ipam import LabelNode
 from cilia.contracts.keys import Keys
 from cilia.contracts.messages import Problem, ProblemCode
 from cilia.contracts.node_labels import NodeLabels
-from cilia.errors import Refused
-from cilia.kvstore import Etcd, Txn, absent, delete, get, present, put, unchanged
+from cilia.runtime.errors import Refused
+from cilia.store.kvstore import Etcd, Txn, absent, delete, get, present, put, unchanged
 from services.ipam.errors import NoSuchNode
 
 

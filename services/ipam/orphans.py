@@ -17,8 +17,8 @@ import msgspec
 from cilia.contracts.ids import NodeName
 from cilia.contracts.keys import Keys
 from cilia.contracts.tables import Staleness
-from cilia.errors import Refused, Unavailable
-from cilia.kvstore import Etcd, Txn, absent, delete, put, unchanged
+from cilia.runtime.errors import Refused, Unavailable
+from cilia.store.kvstore import Etcd, Txn, absent, delete, put, unchanged
 from services.ipam.cache import IpamCache, StaleMark
 from services.ipam.removal import NodeRemover
 

@@ -11,11 +11,11 @@ from typing import Final
 
 import msgspec
 
-from cilia.allocation.pod_pools import AddressSpace, PoolConflict
 from cilia.contracts.keys import Keys
 from cilia.contracts.tables import Pool
-from cilia.kvstore import Etcd, Txn, absent, delete, put, unchanged_prefix
-from cilia.net.spans import Span
+from cilia.model.allocation.pod_pools import AddressSpace, PoolConflict
+from cilia.runtime.net.spans import Span
+from cilia.store.kvstore import Etcd, Txn, absent, delete, put, unchanged_prefix
 from services.ipam.cache import IpamCache
 
 log = logging.getLogger(__name__)

@@ -9,13 +9,13 @@ from typing import Final
 
 import msgspec
 
-from cilia.concurrency.lease_timing import wait_for_tick
 from cilia.contracts.keys import Keys
 from cilia.contracts.mesh import Remote
 from cilia.contracts.tables import Pool
-from cilia.errors import BadConfig, Unavailable
-from cilia.kvstore import Etcd, Txn, absent, put, unchanged_prefix
-from cilia.replica.unreadable import Unreadable
+from cilia.runtime.concurrency.lease_timing import wait_for_tick
+from cilia.runtime.errors import BadConfig, Unavailable
+from cilia.store.kvstore import Etcd, Txn, absent, put, unchanged_prefix
+from cilia.store.replica.unreadable import Unreadable
 from services.ipam.cache import IpamCache
 from services.ipam.pools import AddressPool, parse_pools, refuse_overlaps, with_reservations
 from services.ipam.replacement import Replacement, release_blocks

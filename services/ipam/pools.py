@@ -11,7 +11,7 @@ from typing import Final
 from cilia.contracts.ids import NodeName
 from cilia.contracts.names import is_label
 from cilia.contracts.tables import Pool, PoolBinding
-from cilia.errors import BadConfig
+from cilia.runtime.errors import BadConfig
 from services.ipam.errors import BadField, PoolExhausted
 from services.ipam.ranges import BlockRange, Network, is_subnet_of
 

@@ -9,7 +9,7 @@ from dataclasses import dataclass
 from functools import cached_property
 from ipaddress import IPv4Network, IPv6Network, collapse_addresses, ip_address, ip_network
 
-from cilia.net.spans import ip_to_int
+from cilia.runtime.net.spans import ip_to_int
 
 Network = IPv4Network | IPv6Network
 

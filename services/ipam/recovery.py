@@ -10,7 +10,9 @@ from typing import Final
 from msgspec.structs import replace
 
 from cilia.bus import Bus
-from cilia.concurrency.notify import finishes_within
+from cilia.bus.rpc.calls import Calls, serve_alone
+from cilia.bus.rpc.fanout import Fanout
+from cilia.bus.rpc.stalls import StallDetector
 from cilia.contracts import recovery
 from cilia.contracts.ids import NodeName
 from cilia.contracts.ipam import IPAM_REGISTER, Registered, RegisterNode
@@ -28,14 +30,12 @@ from cilia.contracts.recovery import (
     Sources,
 )
 from cilia.contracts.saved_state import UNSAVED
-from cilia.errors import Refused, Unavailable
-from cilia.kvstore import OutOfSpace
-from cilia.replica.barrier import Barrier, Recovering
-from cilia.replica.marks import Marks, Step
-from cilia.replica.mirror import RESTORING_ROLES
-from cilia.rpc.calls import Calls, serve_alone
-from cilia.rpc.fanout import Fanout
-from cilia.rpc.stalls import StallDetector
+from cilia.runtime.concurrency.notify import finishes_within
+from cilia.runtime.errors import Refused, Unavailable
+from cilia.store.kvstore import OutOfSpace
+from cilia.store.replica.barrier import Barrier, Recovering
+from cilia.store.replica.marks import Marks, Step
+from cilia.store.replica.mirror import RESTORING_ROLES
 from services.ipam.absent_nodes import AbsentNodes
 from services.ipam.recovery_poll import NO_RESPONSE, RESPONSE_SECONDS, RecoveryPoller
 from services.ipam.removal import NodeRemover

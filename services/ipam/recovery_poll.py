@@ -4,13 +4,13 @@ from collections.abc import Collection
 from typing import Final
 
 from cilia.bus import Bus
+from cilia.bus.rpc.fanout import Fanout
 from cilia.contracts.agent import AGENT_STATUS, AgentStatus, LoopName
 from cilia.contracts.ids import NodeName, history_of
 from cilia.contracts.messages import Empty
 from cilia.contracts.names import is_label, is_text
 from cilia.contracts.recovery import AGENT_RECOVERY, AskRecovery, NodeRecovery
-from cilia.errors import NoResponders, Refused, Unavailable
-from cilia.rpc.fanout import Fanout
+from cilia.runtime.errors import NoResponders, Refused, Unavailable
 
 RESPONSE_SECONDS: Final = 2.0
 DELETION_QUORUM: Final = 3

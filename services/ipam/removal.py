@@ -10,12 +10,12 @@ from typing import Final
 
 import msgspec
 
-from cilia.concurrency.backoff import Backoff
 from cilia.contracts.ids import Incarnation, NodeName, Revision
 from cilia.contracts.keys import Keys
 from cilia.contracts.tables import Node
-from cilia.errors import TooContended
-from cilia.kvstore import Compare, Etcd, Record, Txn, absent, delete, delete_prefix, get, put, unchanged, value_is
+from cilia.runtime.concurrency.backoff import Backoff
+from cilia.runtime.errors import TooContended
+from cilia.store.kvstore import Compare, Etcd, Record, Txn, absent, delete, delete_prefix, get, put, unchanged, value_is
 from services.ipam.cache import IpamCache
 from services.ipam.deleted_addresses import record_deleted
 from services.ipam.errors import NodeStillAlive

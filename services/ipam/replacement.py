@@ -13,9 +13,9 @@ import msgspec
 
 from cilia.contracts.keys import Keys
 from cilia.contracts.tables import Endpoint, Node
-from cilia.errors import BadConfig
-from cilia.kvstore import Compare, Etcd, Op, Record, Txn, delete, delete_prefix, put, unchanged, unchanged_prefix
-from cilia.replica.unreadable import Unreadable
+from cilia.runtime.errors import BadConfig
+from cilia.store.kvstore import Compare, Etcd, Op, Record, Txn, delete, delete_prefix, put, unchanged, unchanged_prefix
+from cilia.store.replica.unreadable import Unreadable
 from services.ipam.pools import AddressPool
 
 T = TypeVar("T")

@@ -7,6 +7,7 @@ from dataclasses import dataclass
 from ipaddress import ip_address, ip_network
 from typing import Final
 
+from cilia.bus.rpc.calls import Calls
 from cilia.contracts import ipam
 from cilia.contracts.ipam import (
     MAX_NODE_ADDRESSES,
@@ -24,7 +25,6 @@ from cilia.contracts.ipam import (
 from cilia.contracts.labels import NODE, BadLabel, node
 from cilia.contracts.messages import Empty, Revised
 from cilia.contracts.names import LABEL_IN_WORDS, is_label, is_subdomain, node_name
-from cilia.rpc.calls import Calls
 from services.ipam.encryption.recovery import Recovery
 from services.ipam.encryption.store import PlanStore
 from services.ipam.errors import BadField, NodeConflict
@@ -48,7 +48,7 @@ class Requests:
 
     @property
     def calls(self) -> Calls:
-        """The request handlers by name, for :func:`cilia.rpc.calls.serve`."""
+        """The request handlers by name, for :func:`cilia.bus.rpc.calls.serve`."""
         return {
             **ipam.IPAM_REGISTER.handled_by(self.register),
             **ipam.IPAM_GROW.handled_by(self.grant_block),

@@ -9,9 +9,9 @@ from collections.abc import Sequence
 from ipaddress import IPv4Network
 from typing import Final
 
-from cilia.allocation.pod_pools import PoolConflict
 from cilia.contracts.pod_pools import SUBNET_PREFIX
 from cilia.contracts.tables import Node, Pool, PoolBinding
+from cilia.model.allocation.pod_pools import PoolConflict
 from services.ipam.cache import IpamCache
 from services.ipam.errors import BadField
 from services.ipam.pool_objects import address_space

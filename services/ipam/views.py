@@ -3,7 +3,7 @@
 from cilia.contracts.ids import NodeName
 from cilia.contracts.tables import ONE_SHARD, Node, Staleness
 from cilia.contracts.watches import WATCH_NODES, NodeItem
-from cilia.replica.watches.view import View
+from cilia.store.replica.watches.view import View
 from cilia.table.publisher import TablePublisher
 
 

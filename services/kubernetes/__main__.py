@@ -13,11 +13,11 @@ from cilia.contracts.bgp import KUBERNETES_BGP_PASSWORDS
 from cilia.contracts.keys import Keys
 from cilia.contracts.migration import KUBERNETES_CILIUM_ENDPOINT
 from cilia.contracts.services import NodeIpam
-from cilia.diagnostics.metrics import Metrics
-from cilia.process.epochs import per_epoch
-from cilia.process.lifecycle import Loop, run_service
-from cilia.replica.resources import Resources, open_resources
-from cilia.replica.service import Replica
+from cilia.runtime.diagnostics.metrics import Metrics
+from cilia.runtime.process.epochs import per_epoch
+from cilia.runtime.process.lifecycle import Loop, run_service
+from cilia.store.replica.resources import Resources, open_resources
+from cilia.store.replica.service import Replica
 from services.kubernetes.api.client import connect_api
 from services.kubernetes.api.resources import CILIUM_NODES, NODES
 from services.kubernetes.bgp_passwords import BgpPasswords

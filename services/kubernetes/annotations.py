@@ -4,7 +4,7 @@ import logging
 from collections.abc import Iterable
 from functools import lru_cache
 
-from cilia.policy.language.warnings import is_cilium_annotation
+from cilia.model.policy.language.warnings import is_cilium_annotation
 
 log = logging.getLogger(__name__)
 

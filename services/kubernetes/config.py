@@ -6,8 +6,8 @@ from msgspec import Struct
 from cilia.contracts.label_selectors import LabelSelector
 from cilia.contracts.names import LABEL_IN_WORDS, is_label, is_subdomain
 from cilia.contracts.services import Algorithm, Forwarding, NodeIpam
-from cilia.errors import BadConfig
-from cilia.replica.config import ReplicaConfig
+from cilia.runtime.errors import BadConfig
+from cilia.store.replica.config import ReplicaConfig
 from services.kubernetes.api.config import ApiConfig
 
 

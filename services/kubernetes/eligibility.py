@@ -11,11 +11,11 @@ import msgspec
 from nats.aio.msg import Msg
 
 from cilia.bus import Bus
+from cilia.bus.rpc.decoding import RequestDecoder
 from cilia.contracts.messages import Empty, Reply
 from cilia.contracts.permissions import is_inbox
 from cilia.contracts.replicas import KUBERNETES_UP_TO_DATE
-from cilia.errors import Refused, Unavailable
-from cilia.rpc.decoding import RequestDecoder
+from cilia.runtime.errors import Refused, Unavailable
 
 CHECK_SECONDS: Final = 1.0
 MAX_LAGGING_CHECKS: Final = 3

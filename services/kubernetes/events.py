@@ -7,8 +7,8 @@ from contextlib import suppress
 from datetime import UTC, datetime
 from typing import Final
 
-from cilia.concurrency.notify import Wakeup
-from cilia.errors import Unavailable
+from cilia.runtime.concurrency.notify import Wakeup
+from cilia.runtime.errors import Unavailable
 from services.kubernetes.api.errors import ApiUnreachable, Conflict
 from services.kubernetes.api.objects import Metadata
 from services.kubernetes.api.resources import EVENTS, Resource

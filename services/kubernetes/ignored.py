@@ -11,7 +11,7 @@ from typing import Final
 
 from cilia.contracts.kinds import REPLACED_KINDS
 from cilia.contracts.migration import CILIUM_STATE_KINDS, TETRAGON_KINDS
-from cilia.errors import Unavailable
+from cilia.runtime.errors import Unavailable
 from services.kubernetes.api.client import Client, Request
 from services.kubernetes.api.errors import NotFound, Rejected
 from services.kubernetes.api.objects import ListMetadata, Object, Part

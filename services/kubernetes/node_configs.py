@@ -12,10 +12,10 @@ import msgspec
 
 from cilia.contracts.label_selectors import LabelSelector
 from cilia.contracts.node_config import OVERRIDABLE, Override
+from cilia.manifests.documents import Document, Field
+from cilia.manifests.errors import BadPolicy
 from cilia.migration.fields import text_at, values_at
 from cilia.migration.node_config import KIND, read_node_config
-from cilia.policy.errors import BadPolicy
-from cilia.policy.language.documents import Document, Field
 from services.kubernetes.api.optional import OptionalReflector
 from services.kubernetes.api.resources import NODE_CONFIGS
 from services.kubernetes.config import NodeConfigsConfig

@@ -13,14 +13,14 @@ import msgspec
 from nats.aio.msg import Msg
 
 from cilia.bus import Bus
-from cilia.concurrency.notify import Wakeup
 from cilia.contracts import secrets
 from cilia.contracts.keys import Keys
 from cilia.contracts.messages import ProblemCode
 from cilia.contracts.origins import is_imported
 from cilia.contracts.principals import Role
 from cilia.contracts.secrets import ApplySecret, DeleteSecret, ListSecrets, Secret, SecretsBeacon, SecretSummary
-from cilia.errors import Refused, Unavailable
+from cilia.runtime.concurrency.notify import Wakeup
+from cilia.runtime.errors import Refused, Unavailable
 from services.kubernetes.api.client import Client
 from services.kubernetes.api.reflector import Reflector
 from services.kubernetes.api.secrets import ApiSecret, SecretReader

@@ -8,8 +8,8 @@ from cilia.contracts.ids import history_of
 from cilia.contracts.keys import Keys
 from cilia.contracts.names import node_name
 from cilia.contracts.recovery import KUBERNETES, NODE
-from cilia.replica.barrier import Barrier
-from cilia.replica.marks import Step
+from cilia.store.replica.barrier import Barrier
+from cilia.store.replica.marks import Step
 from services.kubernetes.api.reflector import Reflector
 from services.kubernetes.node import Node, NodeCondition
 from services.kubernetes.term import Term

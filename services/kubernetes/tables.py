@@ -8,9 +8,9 @@ from collections.abc import Callable, Iterable
 from typing import Generic, TypeVar
 
 from cilia.bus import Bus
-from cilia.concurrency.split_dict import SplitDict
-from cilia.concurrency.time_slice import TimeSlice
 from cilia.contracts.tables import Table
+from cilia.runtime.concurrency.split_dict import SplitDict
+from cilia.runtime.concurrency.time_slice import TimeSlice
 from cilia.table.shard import Change
 from cilia.table.subscriber import ALL, TableSubscriber
 from services.kubernetes.api.store import Store

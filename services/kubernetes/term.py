@@ -8,10 +8,10 @@ from dataclasses import dataclass
 
 from cilia.bus import Bus
 from cilia.contracts.ids import Revision
-from cilia.kvstore import Etcd
-from cilia.process.lifecycle import Loop
-from cilia.replica.leadership import run_while_elected
-from cilia.replica.resources import Resources
+from cilia.runtime.process.lifecycle import Loop
+from cilia.store.kvstore import Etcd
+from cilia.store.replica.leadership import run_while_elected
+from cilia.store.replica.resources import Resources
 from services.kubernetes.api.client import Client
 from services.kubernetes.api.writer import Writer
 

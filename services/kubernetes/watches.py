@@ -8,8 +8,8 @@ from typing import Any, TypeVar
 
 from msgspec import Raw
 
-from cilia.diagnostics.metrics import Metrics
-from cilia.process.lifecycle import Loop
+from cilia.runtime.diagnostics.metrics import Metrics
+from cilia.runtime.process.lifecycle import Loop
 from services.kubernetes.api.client import Client
 from services.kubernetes.api.reflector import Reflector
 from services.kubernetes.api.resources import Resource

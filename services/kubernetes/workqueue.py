@@ -5,9 +5,9 @@ import logging
 from collections.abc import Awaitable, Callable
 from typing import Final
 
-from cilia.concurrency.backoff import Backoff
-from cilia.concurrency.split_dict import SplitDict
-from cilia.errors import Refused, Unavailable
+from cilia.runtime.concurrency.backoff import Backoff
+from cilia.runtime.concurrency.split_dict import SplitDict
+from cilia.runtime.errors import Refused, Unavailable
 from services.kubernetes.api.errors import Conflict
 
 log = logging.getLogger(__name__)

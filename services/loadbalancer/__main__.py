@@ -9,18 +9,18 @@ from collections.abc import Iterator
 from itertools import islice
 from typing import NoReturn
 
-from cilia.allocation.entry_counts import MAPS
 from cilia.contracts.history import LOADBALANCER_HISTORY
 from cilia.contracts.names import display_key
 from cilia.contracts.realisation import LOADBALANCER_WAIT
-from cilia.diagnostics.metrics import Metrics
-from cilia.process.epochs import per_epoch
-from cilia.process.lifecycle import run_service
-from cilia.replica.history import History
-from cilia.replica.leadership import Candidate
-from cilia.replica.resources import open_resources
-from cilia.replica.service import Replica
-from cilia.replica.watches.server import WatchServer
+from cilia.model.allocation.entry_counts import MAPS
+from cilia.runtime.diagnostics.metrics import Metrics
+from cilia.runtime.process.epochs import per_epoch
+from cilia.runtime.process.lifecycle import run_service
+from cilia.store.replica.history import History
+from cilia.store.replica.leadership import Candidate
+from cilia.store.replica.resources import open_resources
+from cilia.store.replica.service import Replica
+from cilia.store.replica.watches.server import WatchServer
 from services.loadbalancer.advertising.conditions import NO_POOL
 from services.loadbalancer.advertising.publication import NOT_PERMITTED
 from services.loadbalancer.changes.store import Store

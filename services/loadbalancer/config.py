@@ -2,10 +2,10 @@
 
 from ipaddress import ip_network
 
-from cilia.allocation.networks import ALL_NETWORKS, CLUSTER_NETWORKS, RESERVED_PORTS, NetworkSettings
 from cilia.contracts.services import NodeIpam
-from cilia.errors import check_setting
-from cilia.replica.config import ReplicaConfig
+from cilia.model.allocation.networks import ALL_NETWORKS, CLUSTER_NETWORKS, RESERVED_PORTS, NetworkSettings
+from cilia.runtime.errors import check_setting
+from cilia.store.replica.config import ReplicaConfig
 from services.loadbalancer.gateway_settings import GatewayConfig, IngressConfig
 
 

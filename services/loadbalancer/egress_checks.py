@@ -13,18 +13,18 @@ from typing import Final
 from msgspec.json import encode
 
 from cilia.bus import Bus
-from cilia.concurrency.notify import finishes_within
-from cilia.concurrency.time_slice import TimeSlice, run_sliced
+from cilia.bus.rpc.fanout import Fanout
+from cilia.bus.rpc.node_poll import MAX_REASONS, NodePoll, summarize_reasons
 from cilia.contracts.egress import AGENT_EGRESS, AskEgress, EgressPolicy, EgressStatus
 from cilia.contracts.ids import NodeName, history_of
 from cilia.contracts.loadbalancer import ServicesInForce
 from cilia.contracts.names import display_key
 from cilia.contracts.recovery import APPLIED_EGRESS
-from cilia.errors import Refused, Unavailable
-from cilia.kvstore import KvstoreError
-from cilia.replica.marks import Step
-from cilia.rpc.fanout import Fanout
-from cilia.rpc.node_poll import MAX_REASONS, NodePoll, summarize_reasons
+from cilia.runtime.concurrency.notify import finishes_within
+from cilia.runtime.concurrency.time_slice import TimeSlice, run_sliced
+from cilia.runtime.errors import Refused, Unavailable
+from cilia.store.kvstore import KvstoreError
+from cilia.store.replica.marks import Step
 from services.loadbalancer.egress.admission import describe_filtered_labels
 from services.loadbalancer.egress.conditions import (
     AGENT_DISABLED,

@@ -11,17 +11,17 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from cilia.allocation.catalog import key_of
-from cilia.allocation.errors import ValueTaken
-from cilia.concurrency.notify import finishes_within
-from cilia.concurrency.time_slice import Steps, run_sliced
 from cilia.contracts.history import PolicyRevision
 from cilia.contracts.labels import BadLabel
 from cilia.contracts.service_objects import ServiceObject
 from cilia.contracts.services import BackendState
-from cilia.errors import Refused, Unavailable
-from cilia.kvstore import KvstoreError
-from cilia.policy.errors import BadPolicy
+from cilia.manifests.errors import BadPolicy
+from cilia.model.allocation.catalog import key_of
+from cilia.model.allocation.errors import ValueTaken
+from cilia.runtime.concurrency.notify import finishes_within
+from cilia.runtime.concurrency.time_slice import Steps, run_sliced
+from cilia.runtime.errors import Refused, Unavailable
+from cilia.store.kvstore import KvstoreError
 from services.loadbalancer.changes.plan import Plan, plan_objects
 from services.loadbalancer.changes.store import Store
 from services.loadbalancer.config import Config

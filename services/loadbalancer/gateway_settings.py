@@ -7,8 +7,8 @@ from msgspec.json import decode
 
 from cilia.contracts.gateway_routes import Pairs
 from cilia.contracts.names import LABEL_IN_WORDS, is_label, is_subdomain
-from cilia.errors import BadConfig
-from cilia.gateway.inputs import GatewaySettings
+from cilia.model.gateway.inputs import GatewaySettings
+from cilia.runtime.errors import BadConfig
 
 _Hops = Annotated[int, Meta(ge=0, le=255)]
 

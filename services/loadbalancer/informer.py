@@ -11,15 +11,15 @@ from collections.abc import AsyncIterator
 from typing import Any, Final
 
 from cilia.bus import Bus
-from cilia.concurrency.notify import Wakeup, finishes_within
-from cilia.concurrency.time_slice import run_sliced
 from cilia.contracts.ids import Revision
 from cilia.contracts.principals import Role
 from cilia.contracts.services import BACKENDS, SERVICES
-from cilia.gateway.inputs import GatewaySettings
-from cilia.kvstore import Changes, Etcd, Reset
-from cilia.replica.informer import BaseInformer, commit_step, install_tables
-from cilia.replica.mirror import Mirror
+from cilia.model.gateway.inputs import GatewaySettings
+from cilia.runtime.concurrency.notify import Wakeup, finishes_within
+from cilia.runtime.concurrency.time_slice import run_sliced
+from cilia.store.kvstore import Changes, Etcd, Reset
+from cilia.store.replica.informer import BaseInformer, commit_step, install_tables
+from cilia.store.replica.mirror import Mirror
 from cilia.table.churn import ChurnPublisher
 from cilia.table.publisher import TablePublisher
 from cilia.table.reload import Reload

@@ -13,11 +13,11 @@ from functools import partial
 from itertools import count
 from typing import Final
 
-from cilia.concurrency.lease_timing import wait_for_tick
-from cilia.concurrency.time_slice import run_sliced
 from cilia.contracts.history import PolicyRevision
-from cilia.errors import Refused
-from cilia.kvstore import KvstoreError, Txn, delete, unchanged
+from cilia.runtime.concurrency.lease_timing import wait_for_tick
+from cilia.runtime.concurrency.time_slice import run_sliced
+from cilia.runtime.errors import Refused
+from cilia.store.kvstore import KvstoreError, Txn, delete, unchanged
 from services.loadbalancer.changes.marks import find_orphans
 from services.loadbalancer.changes.plan import plan_objects
 from services.loadbalancer.changes.store import Store

@@ -11,13 +11,13 @@ from typing import Final
 
 from msgspec.json import encode
 
-from cilia.concurrency.notify import finishes_within
+from cilia.bus.rpc.fanout import Fanout
 from cilia.contracts.announcements import AGENT_ANNOUNCED, Announced, CheckAnnounced
 from cilia.contracts.ids import NodeName
 from cilia.contracts.loadbalancer import AGENT_SERVICES_AWAIT, AwaitServices, ServicesInForce
-from cilia.errors import NoResponders, Unavailable
-from cilia.kvstore import KvstoreError
-from cilia.rpc.fanout import Fanout
+from cilia.runtime.concurrency.notify import finishes_within
+from cilia.runtime.errors import NoResponders, Unavailable
+from cilia.store.kvstore import KvstoreError
 from services.loadbalancer.advertising.conditions import PENDING
 from services.loadbalancer.advertising.reports import AnnouncementReports
 from services.loadbalancer.informer import Informer

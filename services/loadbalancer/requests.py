@@ -11,11 +11,7 @@ from typing import Final
 from msgspec.json import encode
 from msgspec.structs import replace
 
-from cilia.allocation.catalog import Catalog, key_of, pool_with
-from cilia.allocation.errors import ObjectMissing
-from cilia.allocation.records import Mark
-from cilia.balancing.parse import KINDS, parse_objects
-from cilia.concurrency.time_slice import Steps, run_sliced
+from cilia.bus.rpc.calls import Calls
 from cilia.contracts import loadbalancer
 from cilia.contracts.announcement_objects import ANNOUNCEMENT_KINDS
 from cilia.contracts.history import PolicyRevision
@@ -34,12 +30,16 @@ from cilia.contracts.origins import is_imported
 from cilia.contracts.service_objects import ServiceObject
 from cilia.contracts.services import BackendState
 from cilia.contracts.sharing import Sharing
-from cilia.errors import Refused
-from cilia.kvstore import OutOfSpace
-from cilia.policy.errors import BadPolicy
-from cilia.replica.editions import require_known_kinds
-from cilia.replica.history import check_text
-from cilia.rpc.calls import Calls
+from cilia.manifests.errors import BadPolicy
+from cilia.model.allocation.catalog import Catalog, key_of, pool_with
+from cilia.model.allocation.errors import ObjectMissing
+from cilia.model.allocation.records import Mark
+from cilia.model.balancing.parse import KINDS, parse_objects
+from cilia.runtime.concurrency.time_slice import Steps, run_sliced
+from cilia.runtime.errors import Refused
+from cilia.store.kvstore import OutOfSpace
+from cilia.store.replica.editions import require_known_kinds
+from cilia.store.replica.history import check_text
 from services.loadbalancer.advertising.publication import NOT_PERMITTED
 from services.loadbalancer.changes.marks import evaluate_health, plan_override, plan_quarantines, targets_stale_node
 from services.loadbalancer.changes.plan import OVERHEAD, plan_objects
@@ -69,7 +69,7 @@ class Requests:
 
     @property
     def calls(self) -> Calls:
-        """The request handlers by name, for :func:`cilia.rpc.calls.serve`."""
+        """The request handlers by name, for :func:`cilia.bus.rpc.calls.serve`."""
         return {
             **loadbalancer.LOADBALANCER_APPLY.handled_by(self.apply),
             **loadbalancer.LOADBALANCER_DELETE.handled_by(self.delete),

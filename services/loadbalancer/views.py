@@ -14,7 +14,7 @@ from cilia.contracts.watches import (
     ServiceItem,
     StatusCondition,
 )
-from cilia.replica.watches.view import View
+from cilia.store.replica.watches.view import View
 from services.loadbalancer.informer import Informer
 
 

@@ -17,15 +17,15 @@ from typing import Final
 from msgspec.structs import replace
 
 from cilia.bus import Bus
-from cilia.concurrency.notify import Broadcast, Wakeup, finishes_within
+from cilia.bus.rpc.fanout import Fanout
+from cilia.bus.rpc.node_poll import MAX_REASONS, NO_RESPONSE, NodePoll, summarize_reasons
 from cilia.contracts.announcement_objects import ANNOUNCEMENT_KINDS
 from cilia.contracts.ids import NodeName, Revision
 from cilia.contracts.loadbalancer import AGENT_SERVICES_AWAIT, AwaitServices, ServicesInForce
 from cilia.contracts.realisation import NodeRealised, Realised, WaitRealised
 from cilia.contracts.services import SHARDS
-from cilia.errors import Failure, Refused, Unavailable
-from cilia.rpc.fanout import Fanout
-from cilia.rpc.node_poll import MAX_REASONS, NO_RESPONSE, NodePoll, summarize_reasons
+from cilia.runtime.concurrency.notify import Broadcast, Wakeup, finishes_within
+from cilia.runtime.errors import Failure, Refused, Unavailable
 from cilia.table.heads import Heads
 from services.loadbalancer.advertising.publication import NOT_PERMITTED
 from services.loadbalancer.egress.derivation import KEY_PREFIX

@@ -8,15 +8,15 @@ from typing import NoReturn
 
 from cilia.contracts.keys import Keys
 from cilia.contracts.mesh import CLUSTERS, REMOTE_NODES
-from cilia.diagnostics.metrics import Metrics
-from cilia.process.epochs import per_epoch
-from cilia.process.lifecycle import run_service
-from cilia.replica.informer import Informer
-from cilia.replica.leadership import leader_fence
-from cilia.replica.marks import Step
-from cilia.replica.resources import open_resources
-from cilia.replica.service import Replica
-from cilia.replica.vault import Vault
+from cilia.runtime.diagnostics.metrics import Metrics
+from cilia.runtime.process.epochs import per_epoch
+from cilia.runtime.process.lifecycle import run_service
+from cilia.store.replica.informer import Informer
+from cilia.store.replica.leadership import leader_fence
+from cilia.store.replica.marks import Step
+from cilia.store.replica.resources import open_resources
+from cilia.store.replica.service import Replica
+from cilia.store.replica.vault import Vault
 from cilia.table.publisher import TablePublisher
 from services.mesh.cache import MeshCache
 from services.mesh.config import Config

@@ -9,16 +9,16 @@ from typing import NamedTuple, Self, TypeVar
 
 import msgspec
 
-from cilia.concurrency.notify import Broadcast
-from cilia.concurrency.split_dict import SplitDict
 from cilia.contracts.encryption import Plan, Progress
 from cilia.contracts.identities import Numbering
 from cilia.contracts.ids import Identity, NodeName, Revision
 from cilia.contracts.keys import Keys
 from cilia.contracts.mesh import MAX_GATEWAYS, Gateways, Remote, cluster_of
 from cilia.contracts.tables import Node, Pool
-from cilia.mesh.conflicts import clash
-from cilia.replica.live_rows import LiveRows
+from cilia.model.mesh.conflicts import clash
+from cilia.runtime.concurrency.notify import Broadcast
+from cilia.runtime.concurrency.split_dict import SplitDict
+from cilia.store.replica.live_rows import LiveRows
 from services.mesh.clusters import Change, ClusterRows
 from services.mesh.config import Config
 from services.mesh.exports.selection import ExportSelection

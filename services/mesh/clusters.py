@@ -11,7 +11,7 @@ from typing import Any
 from cilia.contracts.ids import NodeName
 from cilia.contracts.mesh import CLUSTERS, REMOTE_NODES, Cluster, Membership, cluster_of
 from cilia.contracts.tables import Node
-from cilia.replica.cache import RowChange
+from cilia.store.replica.cache import RowChange
 
 Change = RowChange[Any, Any]
 

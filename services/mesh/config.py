@@ -4,8 +4,8 @@ from ipaddress import ip_network
 
 from cilia.contracts.label_selectors import LabelSelector
 from cilia.contracts.names import LABEL_IN_WORDS, is_label
-from cilia.errors import BadConfig, check_setting
-from cilia.replica.config import ReplicaConfig
+from cilia.runtime.errors import BadConfig, check_setting
+from cilia.store.replica.config import ReplicaConfig
 from services.mesh.validation import is_endpoint
 
 

@@ -14,18 +14,18 @@ from typing import Final
 import msgspec
 from msgspec.structs import replace
 
+from cilia.bus.rpc.calls import Calls
 from cilia.contracts.keys import Keys
 from cilia.contracts.mesh import Membership, Remote
 from cilia.contracts.mesh_service import MESH_CONNECT, MESH_DISCONNECT, Connect, Disconnect
 from cilia.contracts.messages import Empty, Problem, ProblemCode
 from cilia.contracts.names import suggest
 from cilia.contracts.principals import Role
-from cilia.errors import Refused, Unavailable
-from cilia.kvstore import Etcd, Record, Txn, delete, put, unchanged, unchanged_prefix
-from cilia.mesh.conflicts import find_conflict, find_overlap
-from cilia.pki.sealing import CannotDecrypt
-from cilia.replica.vault import Vault
-from cilia.rpc.calls import Calls
+from cilia.model.mesh.conflicts import find_conflict, find_overlap
+from cilia.runtime.errors import Refused, Unavailable
+from cilia.runtime.pki.sealing import CannotDecrypt
+from cilia.store.kvstore import Etcd, Record, Txn, delete, put, unchanged, unchanged_prefix
+from cilia.store.replica.vault import Vault
 from services.mesh.cache import MeshCache
 from services.mesh.removal import remove_remote
 from services.mesh.validation import check_connect, check_seconds

@@ -9,7 +9,7 @@ from cilia.contracts.identities import FIRST_ALLOCATED, PREFIX_SCOPE, Numbering
 from cilia.contracts.ids import Identity
 from cilia.contracts.mesh import Membership
 from cilia.contracts.tables import Node, Pool
-from cilia.mesh.claims import find_invalid_claim, network_problem
+from cilia.model.mesh.claims import find_invalid_claim, network_problem
 
 NODE_PREFIX_LENGTHS: Final = {4: 16, 6: 48}
 """For each IP family, the assumed prefix length of the network around a node's address."""

@@ -7,8 +7,8 @@ from typing import Final
 from cilia.contracts.mesh_service import RemoteReport
 from cilia.contracts.principals import Role
 from cilia.contracts.recovery import CLUSTER
-from cilia.replica.barrier import Barrier
-from cilia.replica.marks import Step
+from cilia.store.replica.barrier import Barrier
+from cilia.store.replica.marks import Step
 from services.mesh.cache import MeshCache
 from services.mesh.config import Config
 from services.mesh.imports.follower import NO_HEARTBEAT

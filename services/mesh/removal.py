@@ -1,7 +1,7 @@
 """Atomically deletes all data about a remote cluster from the local etcd."""
 
 from cilia.contracts.keys import Keys
-from cilia.kvstore import Op, delete, delete_prefix
+from cilia.store.kvstore import Op, delete, delete_prefix
 
 
 def imported_prefixes(keys: Keys) -> tuple[str, ...]:

@@ -5,11 +5,11 @@ from dataclasses import dataclass
 from typing import Final
 
 from cilia.bus import Bus
+from cilia.bus.rpc.calls import serve_alone
 from cilia.contracts.mesh_service import MESH_SURVEY, MeshReport, RemoteReport
 from cilia.contracts.messages import Empty
 from cilia.contracts.principals import Role
-from cilia.diagnostics.metrics import Metrics
-from cilia.rpc.calls import serve_alone
+from cilia.runtime.diagnostics.metrics import Metrics
 from services.mesh.cache import MeshCache
 from services.mesh.config import Config
 from services.mesh.gateway.subsystem import advertised_endpoints

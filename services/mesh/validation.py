@@ -12,8 +12,8 @@ from cryptography.hazmat.primitives.serialization import load_pem_private_key
 
 from cilia.contracts.mesh_service import Connect, PeerCredentials
 from cilia.contracts.messages import Problem, ProblemCode
-from cilia.errors import Refused
-from cilia.mesh.claims import MAX_SHOWN_CHARS
+from cilia.model.mesh.claims import MAX_SHOWN_CHARS
+from cilia.runtime.errors import Refused
 
 MAX_ENDPOINTS: Final = 16
 MAX_SECONDS: Final = 366 * 86_400

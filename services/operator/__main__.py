@@ -10,13 +10,13 @@ from typing import NoReturn
 
 from cilia.contracts.keys import Keys
 from cilia.contracts.tables import FINDINGS
-from cilia.diagnostics.metrics import Metrics
-from cilia.process.epochs import per_epoch
-from cilia.process.lifecycle import run_service
-from cilia.replica.informer import Informer
-from cilia.replica.leadership import leader_fence
-from cilia.replica.resources import open_resources
-from cilia.replica.service import Replica
+from cilia.runtime.diagnostics.metrics import Metrics
+from cilia.runtime.process.epochs import per_epoch
+from cilia.runtime.process.lifecycle import run_service
+from cilia.store.replica.informer import Informer
+from cilia.store.replica.leadership import leader_fence
+from cilia.store.replica.resources import open_resources
+from cilia.store.replica.service import Replica
 from cilia.table.publisher import TablePublisher
 from services.operator.cache import OperatorCache
 from services.operator.certificates import Certificates

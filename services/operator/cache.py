@@ -11,7 +11,7 @@ import msgspec
 from cilia.contracts.ids import Revision
 from cilia.contracts.keys import Keys
 from cilia.contracts.tables import FINDINGS, Finding, Node, PolicyObject, Pool
-from cilia.replica.cache import RowChange
+from cilia.store.replica.cache import RowChange
 
 _DECODERS: Final = {kind: msgspec.json.Decoder(kind) for kind in (Finding, Node, Pool, PolicyObject)}
 

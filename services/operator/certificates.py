@@ -11,16 +11,16 @@ from typing import Final
 from urllib.parse import urlsplit
 
 from cilia.bus import Bus
-from cilia.concurrency.backoff import Backoff
-from cilia.concurrency.time_slice import TimeSlice
+from cilia.bus.rpc.fanout import Fanout
 from cilia.contracts.ids import NodeName
 from cilia.contracts.messages import Empty
 from cilia.contracts.principals import OPTIONAL, SERVICES, Principal, Role
 from cilia.contracts.replicas import PROCESS_CERTIFICATE
-from cilia.errors import Failure, NoResponders, Refused, Unavailable
-from cilia.net.tls import Credentials
-from cilia.pki.authority import expiry
-from cilia.rpc.fanout import Fanout
+from cilia.runtime.concurrency.backoff import Backoff
+from cilia.runtime.concurrency.time_slice import TimeSlice
+from cilia.runtime.errors import Failure, NoResponders, Refused, Unavailable
+from cilia.runtime.net.tls import Credentials
+from cilia.runtime.pki.authority import expiry
 from services.operator.config import Config
 
 log = logging.getLogger(__name__)

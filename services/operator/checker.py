@@ -17,8 +17,8 @@ from cilia.bus import Bus
 from cilia.contracts.ipam import IPAM_USAGE
 from cilia.contracts.keys import Keys
 from cilia.contracts.messages import Empty
-from cilia.errors import Refused, Unavailable
-from cilia.kvstore import Compare, Etcd, KvstoreRefused, Txn, delete, put
+from cilia.runtime.errors import Refused, Unavailable
+from cilia.store.kvstore import Compare, Etcd, KvstoreRefused, Txn, delete, put
 from services.operator.cache import OperatorCache
 from services.operator.certificates import Certificates
 from services.operator.compaction import CompactionMonitor

@@ -8,7 +8,7 @@ That works for every compaction mode, and for an external compactor such as kube
 
 from collections.abc import Callable
 
-from cilia.kvstore import Compacted, Etcd
+from cilia.store.kvstore import Compacted, Etcd
 
 
 class CompactionMonitor:

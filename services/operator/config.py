@@ -1,7 +1,7 @@
 """Settings of the operator component: how often it checks the cluster, and when it warns."""
 
-from cilia.errors import BadConfig
-from cilia.replica.config import ReplicaConfig
+from cilia.runtime.errors import BadConfig
+from cilia.store.replica.config import ReplicaConfig
 
 
 class Config(ReplicaConfig, frozen=True, kw_only=True):

@@ -8,11 +8,11 @@ from collections.abc import Collection, Iterable, Iterator, Mapping
 from datetime import datetime, timedelta
 from enum import StrEnum
 
-from cilia.consistency import check_blocks
 from cilia.contracts.ipam import PoolUsage
 from cilia.contracts.tables import Finding, Node, PolicyObject, Pool
-from cilia.policy.language.left_out import LEFT_OUT, ORIGINAL_NAME, read_annotation
-from cilia.policy.stored.recovery import load_policy
+from cilia.model.consistency import check_blocks
+from cilia.model.policy.language.left_out import LEFT_OUT, ORIGINAL_NAME, read_annotation
+from cilia.model.policy.stored.recovery import load_policy
 
 DAY_SECONDS = 86_400
 

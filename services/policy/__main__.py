@@ -6,9 +6,9 @@ It resolves their selectors to identities once for the whole cluster, so agents 
 from ipaddress import ip_network
 from typing import NoReturn
 
-from cilia.policy.engine.options import Options
-from cilia.process.epochs import per_epoch
-from cilia.process.lifecycle import run_service
+from cilia.model.policy.engine.options import Options
+from cilia.runtime.process.epochs import per_epoch
+from cilia.runtime.process.lifecycle import run_service
 from services.policy import service
 from services.policy.changes.reading import PolicyReader
 from services.policy.config import Config

@@ -4,8 +4,8 @@ from ipaddress import ip_address
 from typing import Literal
 
 from cilia.contracts.names import LABEL_IN_WORDS, is_label
-from cilia.errors import BadConfig, check_setting
-from cilia.replica.config import ReplicaConfig
+from cilia.runtime.errors import BadConfig, check_setting
+from cilia.store.replica.config import ReplicaConfig
 
 
 class Config(ReplicaConfig, frozen=True, kw_only=True):

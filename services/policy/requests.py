@@ -7,6 +7,7 @@ from functools import partial
 
 from msgspec import structs
 
+from cilia.bus.rpc.calls import Calls
 from cilia.contracts.explanations import POLICY_EXPLAIN, Explained, ExplainFlow
 from cilia.contracts.history import POLICY_BLAME, POLICY_HISTORY, POLICY_REVERT, POLICY_ROLLBACK
 from cilia.contracts.messages import Problem, ProblemCode
@@ -23,11 +24,10 @@ from cilia.contracts.policies import (
 )
 from cilia.contracts.realisation import POLICY_WAIT, Realised, WaitRealised
 from cilia.contracts.tables import PolicyObject, policy_cookie
-from cilia.errors import Refused
-from cilia.policy.engine.rules import Policy
-from cilia.policy.language.parse import decode_object
-from cilia.replica.history import History, check_text
-from cilia.rpc.calls import Calls
+from cilia.model.policy.engine.rules import Policy
+from cilia.model.policy.language.parse import decode_object
+from cilia.runtime.errors import Refused
+from cilia.store.replica.history import History, check_text
 from services.policy.changes.authentication import check_encryption
 from services.policy.changes.plan import object_key
 from services.policy.changes.reading import ParsedPolicies
@@ -68,7 +68,7 @@ class Requests:
 
     @property
     def calls(self) -> Calls:
-        """The calls, for :func:`cilia.rpc.calls.serve`."""
+        """The calls, for :func:`cilia.bus.rpc.calls.serve`."""
         return {
             **POLICY_APPLY.handled_by(self.apply),
             **POLICY_SYNC.handled_by(self.sync),

@@ -21,12 +21,12 @@ from cilia.contracts.service_parts import POLICY_SERVICES
 from cilia.contracts.shared_rules import SHARED_RULES
 from cilia.contracts.shared_sets import is_shared_set
 from cilia.contracts.tables import ONE_SHARD, POLICIES, RESOLVED, PolicyEntry, SubjectKey
-from cilia.diagnostics.metrics import Metrics
-from cilia.replica.editions import require_known_kinds
-from cilia.replica.history import History
-from cilia.replica.resources import Resources, open_resources
-from cilia.replica.service import Replica
-from cilia.replica.watches.server import WatchServer
+from cilia.runtime.diagnostics.metrics import Metrics
+from cilia.store.replica.editions import require_known_kinds
+from cilia.store.replica.history import History
+from cilia.store.replica.resources import Resources, open_resources
+from cilia.store.replica.service import Replica
+from cilia.store.replica.watches.server import WatchServer
 from cilia.table.publisher import TablePublisher
 from services.policy.changes.applied import report_applied
 from services.policy.changes.broken_files import BrokenFiles

@@ -10,9 +10,9 @@ from pathlib import Path
 
 import msgspec
 
-from cilia.errors import Failure
-from cilia.process.lifecycle import run_service, stop_on_signals, supervise
-from cilia.proxy.files import CONTROL_SOCKET, STATE_FILE
+from cilia.model.http.files import CONTROL_SOCKET, STATE_FILE
+from cilia.runtime.errors import Failure
+from cilia.runtime.process.lifecycle import run_service, stop_on_signals, supervise
 from services.proxy.config import Config
 from services.proxy.supervisor import Supervisor
 

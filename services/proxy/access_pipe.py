@@ -10,8 +10,8 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
-from cilia.net.readiness import writable
-from cilia.proxy.files import ACCESS_LOG
+from cilia.model.http.files import ACCESS_LOG
+from cilia.runtime.net.readiness import writable
 
 log = logging.getLogger(__name__)
 

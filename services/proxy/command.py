@@ -10,9 +10,9 @@ from typing import Final
 
 import msgspec
 
-from cilia.errors import Failure
-from cilia.proxy.access_log import FLUSH_MILLISECONDS
-from cilia.proxy.files import ProxySettings
+from cilia.envoy.access_log import FLUSH_MILLISECONDS
+from cilia.model.http.files import ProxySettings
+from cilia.runtime.errors import Failure
 from services.proxy.library import library_digest
 from services.proxy.resources import bootstrap, overload
 from services.proxy.resources.stream_reports import marker_listener, pipe_name

@@ -4,7 +4,7 @@ through files in a shared directory.
 
 from msgspec import Struct
 
-from cilia.diagnostics.logs import LogConfig
+from cilia.runtime.diagnostics.logs import LogConfig
 
 
 class Config(Struct, frozen=True, kw_only=True):

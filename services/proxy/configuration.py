@@ -15,10 +15,10 @@ from google.protobuf.json_format import ParseError
 
 from cilia.abi.enums import MoveState, ProxyRule
 from cilia.abi.structs import Move, MoveKey
-from cilia.net.proxy_link import FAMILIES
-from cilia.proxy.files import Listener, ProxySettings, ProxyState, Secrets
-from cilia.proxy.processes import EnvoyRecord
-from cilia.xds.session import LISTENER, ROUTES, Key, Resource
+from cilia.envoy.processes import EnvoyRecord
+from cilia.envoy.xds.session import LISTENER, ROUTES, Key, Resource
+from cilia.kernel.proxy_link import FAMILIES
+from cilia.model.http.files import Listener, ProxySettings, ProxyState, Secrets
 from services.proxy.command import WORKING_DIRECTORY
 from services.proxy.move_table import base_listener_id, describe_ends, move_key
 from services.proxy.permissions import ALLOW_ALL, DENY_ALL, Permissions

@@ -15,11 +15,11 @@ from pathlib import Path
 from typing import Final
 
 from cilia.abi.structs import Move, MoveKey
-from cilia.errors import Failure
-from cilia.net.netns import inside, new_netns
-from cilia.proxy.files import ProxySettings, ProxyState
-from cilia.proxy.processes import MAX_ENVOYS
-from cilia.proxy.program import EnvoyProgram
+from cilia.envoy.processes import MAX_ENVOYS
+from cilia.envoy.program import EnvoyProgram
+from cilia.model.http.files import ProxySettings, ProxyState
+from cilia.runtime.errors import Failure
+from cilia.runtime.net.netns import inside, new_netns
 from services.proxy.command import envoy_command, fingerprint
 from services.proxy.instance import EnvoyInstance
 from services.proxy.library import lacks_library

@@ -11,9 +11,9 @@ from contextlib import suppress
 from typing import Final
 
 from cilia.abi.structs import Move, MoveKey
-from cilia.net.netns import inside
-from cilia.proxy.files import ProxyState
-from cilia.xds.server import AdsServer
+from cilia.envoy.xds.server import AdsServer
+from cilia.model.http.files import ProxyState
+from cilia.runtime.net.netns import inside
 from services.proxy.command import admin_socket, marker_socket, xds_socket
 from services.proxy.configuration import Configuration
 from services.proxy.process import EnvoyProcess, listens_on

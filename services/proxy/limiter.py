@@ -12,11 +12,11 @@ from typing import Final
 
 from cilia.abi import maps
 from cilia.abi.structs import ProxyUser
-from cilia.datapath.errors import DatapathError
-from cilia.datapath.maps import Map
-from cilia.datapath.system_calls import reset_connection
-from cilia.diagnostics.recent import RECENT_SECONDS
-from cilia.proxy.files import ProxySettings, ProxyState, ProxyUsage
+from cilia.kernel.datapath.errors import DatapathError
+from cilia.kernel.datapath.maps import Map
+from cilia.kernel.datapath.system_calls import reset_connection
+from cilia.model.http.files import ProxySettings, ProxyState, ProxyUsage
+from cilia.runtime.diagnostics.recent import RECENT_SECONDS
 from services.proxy.instance import EnvoyInstance
 from services.proxy.move_table import pack_address
 from services.proxy.quotas import PRESSURE_FRACTION, PRESSURE_HEAP, SHEDDING_HEAP, STREAM_RESET_HEAP, find_over_quota

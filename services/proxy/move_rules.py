@@ -7,8 +7,8 @@ from dataclasses import dataclass
 from typing import Self
 
 from cilia.contracts.layer7 import Layer7, Unmatched
-from cilia.proxy.matching import Request, match_request
-from cilia.proxy.precedence import allows_other_protocols, keeps_termination
+from cilia.model.http.matching import Request, match_request
+from cilia.model.http.precedence import allows_other_protocols, keeps_termination
 from services.proxy.permissions import ALLOW_ALL, Permissions
 from services.proxy.resources.stream_reports import Stream
 

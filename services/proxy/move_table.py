@@ -10,9 +10,9 @@ from typing import Final
 from cilia.abi import maps
 from cilia.abi.enums import MoveState, ProxyRule
 from cilia.abi.structs import Move, MoveKey
-from cilia.datapath.map_info import open_map_info
-from cilia.datapath.maps import Map
-from cilia.datapath.ring import RingBuffer
+from cilia.kernel.datapath.map_info import open_map_info
+from cilia.kernel.datapath.maps import Map
+from cilia.kernel.datapath.ring import RingBuffer
 from services.proxy.resources.stream_reports import AddressPort
 
 _RING_RECORDS: Final = 4096

@@ -16,9 +16,9 @@ from typing import Final
 
 from cilia.abi.enums import MoveState
 from cilia.abi.structs import MoveKey
-from cilia.datapath.errors import DatapathError
-from cilia.datapath.system_calls import reset_connection
-from cilia.proxy.files import GRACE_SECONDS
+from cilia.kernel.datapath.errors import DatapathError
+from cilia.kernel.datapath.system_calls import reset_connection
+from cilia.model.http.files import GRACE_SECONDS
 from services.proxy.configuration import Configuration
 from services.proxy.fleet import EnvoyFleet
 from services.proxy.instance import REVOCATION_SECONDS

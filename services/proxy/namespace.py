@@ -11,14 +11,14 @@ from typing import Final
 from cilia.abi import defaults, maps
 from cilia.abi.enums import ProxyLink
 from cilia.abi.structs import HttpProxy
-from cilia.datapath.errors import DatapathError
-from cilia.datapath.maps import Map
-from cilia.datapath.system_calls import open_private_proc
-from cilia.net.netns import inside
-from cilia.net.proxy_link import ProxyVeth
-from cilia.netlink import requests
-from cilia.netlink.rtnetlink import RtNetlink, attributes
-from cilia.proxy.files import PROXY_DEVICE, TO_POD_MARK, ProxySettings
+from cilia.kernel.datapath.errors import DatapathError
+from cilia.kernel.datapath.maps import Map
+from cilia.kernel.datapath.system_calls import open_private_proc
+from cilia.kernel.proxy_link import ProxyVeth
+from cilia.model.http.files import PROXY_DEVICE, TO_POD_MARK, ProxySettings
+from cilia.runtime.net.netns import inside
+from cilia.runtime.netlink import requests
+from cilia.runtime.netlink.rtnetlink import RtNetlink, attributes
 
 _INNER_MAC: Final = bytes.fromhex("02c111a00080")
 _TO_POD_MAC: Final = bytes([ProxyLink.TO_POD_MAC]) + defaults.GATEWAY_MAC[1:]

@@ -7,13 +7,13 @@ from functools import cached_property
 from typing import Final
 
 from cilia.contracts.layer7 import Layer7, Layer7Rule, Unmatched
-from cilia.proxy.access_log import Action, route_name
-from cilia.proxy.credentials import BadSecret, header_value, originating_credentials, terminating_credentials
-from cilia.proxy.files import Secrets
-from cilia.proxy.matching import Request, match_request
-from cilia.proxy.paths import HIDDEN_PARENT, normalise_path
-from cilia.proxy.precedence import allows_other_protocols, normalises_paths
-from cilia.xds.messages import digest
+from cilia.envoy.access_log import Action, route_name
+from cilia.envoy.xds.messages import digest
+from cilia.model.http.credentials import BadSecret, header_value, originating_credentials, terminating_credentials
+from cilia.model.http.files import Secrets
+from cilia.model.http.matching import Request, match_request
+from cilia.model.http.paths import HIDDEN_PARENT, normalise_path
+from cilia.model.http.precedence import allows_other_protocols, normalises_paths
 from services.proxy.resources.stream_reports import Stream
 
 _MAX_PAIRS: Final = 4096

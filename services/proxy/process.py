@@ -15,10 +15,10 @@ from typing import Final, Self
 
 import msgspec
 
-from cilia.datapath.system_calls import copy_socket
-from cilia.files.disk import replace_file
-from cilia.net.readiness import readable
-from cilia.proxy.processes import EnvoyRecord, read_birth, read_record, record_path
+from cilia.envoy.processes import EnvoyRecord, read_birth, read_record, record_path
+from cilia.kernel.datapath.system_calls import copy_socket
+from cilia.runtime.files.disk import replace_file
+from cilia.runtime.net.readiness import readable
 from services.proxy import launcher
 from services.proxy.access_pipe import ENVOY_DIRECTORY
 from services.proxy.library import open_library

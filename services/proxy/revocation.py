@@ -11,7 +11,7 @@ from collections.abc import Collection, Set
 from contextlib import suppress
 from ipaddress import ip_address
 
-from cilia.datapath.system_calls import reset_connection
+from cilia.kernel.datapath.system_calls import reset_connection
 from services.proxy.configuration import Configuration
 from services.proxy.process import EnvoyProcess
 from services.proxy.resources.stream_reports import AddressPort

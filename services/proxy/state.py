@@ -10,8 +10,8 @@ from typing import Final
 
 import msgspec
 
-from cilia.files.disk import replace_file
-from cilia.proxy.files import STATE_FILE, ProxyState
+from cilia.model.http.files import STATE_FILE, ProxyState
+from cilia.runtime.files.disk import replace_file
 
 log = logging.getLogger(__name__)
 

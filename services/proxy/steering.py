@@ -12,16 +12,16 @@ from pathlib import Path
 from typing import Final
 
 from cilia.abi import maps
-from cilia.datapath.errors import DatapathError
-from cilia.datapath.links import AttachType, Link
-from cilia.datapath.map_info import open_map_info
-from cilia.datapath.objects import OBJECTS_DIR, LoadOptions, load
-from cilia.datapath.raw_map import RawMap
-from cilia.net.netns import inside
-from cilia.net.proxy_link import INNER_DEVICE
-from cilia.netlink.tc import Side, TrafficControl
-from cilia.proxy.files import Listener
-from cilia.proxy.processes import LOOKUP_PIN
+from cilia.envoy.processes import LOOKUP_PIN
+from cilia.kernel.datapath.errors import DatapathError
+from cilia.kernel.datapath.links import AttachType, Link
+from cilia.kernel.datapath.map_info import open_map_info
+from cilia.kernel.datapath.objects import OBJECTS_DIR, LoadOptions, load
+from cilia.kernel.datapath.raw_map import RawMap
+from cilia.kernel.proxy_link import INNER_DEVICE
+from cilia.model.http.files import Listener
+from cilia.runtime.net.netns import inside
+from cilia.runtime.netlink.tc import Side, TrafficControl
 from services.proxy.process import EnvoyProcess, listens_on
 
 _KEY: Final = struct.Struct("=II")  # struct listener_key

@@ -15,7 +15,7 @@ from contextlib import ExitStack, asynccontextmanager, suppress
 from pathlib import Path
 from typing import Final
 
-from cilia.proxy.access_log import PERIOD_SECONDS
+from cilia.envoy.access_log import PERIOD_SECONDS
 from services.proxy.resources.stream_reports import OPEN_REQUESTS, RUNTIME_KEY, Stream, parse_stream
 
 _TIMER_SLACK_SECONDS: Final = 0.02

@@ -9,10 +9,10 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
-from cilia.concurrency.notify import Broadcast, Wakeup
-from cilia.datapath.errors import DatapathError
-from cilia.proxy.files import SYNC_SECONDS, ProxySettings, ProxyState, ProxyStatus
-from cilia.proxy.processes import LOOKUP_PIN
+from cilia.envoy.processes import LOOKUP_PIN
+from cilia.kernel.datapath.errors import DatapathError
+from cilia.model.http.files import SYNC_SECONDS, ProxySettings, ProxyState, ProxyStatus
+from cilia.runtime.concurrency.notify import Broadcast, Wakeup
 from services.proxy.access_pipe import AccessPipe
 from services.proxy.fleet import EnvoyFleet
 from services.proxy.limiter import Limiter

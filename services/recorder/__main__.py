@@ -12,11 +12,11 @@ from typing import NoReturn
 
 from cilia.contracts.keys import Keys
 from cilia.contracts.tables import IDENTITIES, ONE_SHARD, POLICIES
-from cilia.diagnostics.metrics import Metrics
-from cilia.process.epochs import per_epoch
-from cilia.process.lifecycle import run_service
-from cilia.replica.resources import open_resources
-from cilia.replica.service import Replica
+from cilia.runtime.diagnostics.metrics import Metrics
+from cilia.runtime.process.epochs import per_epoch
+from cilia.runtime.process.lifecycle import run_service
+from cilia.store.replica.resources import open_resources
+from cilia.store.replica.service import Replica
 from cilia.table.subscriber import ALL, TableSubscriber
 from services.recorder.config import Config
 from services.recorder.flow_store import FlowStore

@@ -1,6 +1,6 @@
 """Settings of the recorder component, which stores a summary of the cluster's flows."""
 
-from cilia.replica.config import ReplicaConfig
+from cilia.store.replica.config import ReplicaConfig
 
 
 class Config(ReplicaConfig, frozen=True, kw_only=True):

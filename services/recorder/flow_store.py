@@ -14,12 +14,12 @@ from typing import Final
 
 import msgspec
 
-from cilia.concurrency.time_slice import TimeSlice, run_sliced
 from cilia.contracts.flows import RecordedFlow
 from cilia.contracts.keys import Keys, RecordSummary
 from cilia.contracts.saved_state import earlier_flows
-from cilia.kvstore import Etcd, TransactionTooLarge
-from cilia.replica.unreadable import Unreadable
+from cilia.runtime.concurrency.time_slice import TimeSlice, run_sliced
+from cilia.store.kvstore import Etcd, TransactionTooLarge
+from cilia.store.replica.unreadable import Unreadable
 from services.recorder.flow_table import FlowTable
 
 CHUNK_FLOWS: Final = 2000

@@ -9,7 +9,6 @@ from typing import Final
 import msgspec
 from msgspec import structs
 
-from cilia.concurrency.time_slice import Steps
 from cilia.contracts.flow_events import labels_in_flows
 from cilia.contracts.flows import DistinctFlow, FlowPage, FlowPeer, ListFlows, PolicyVerdict, RecordedFlow, RecordedPeer
 from cilia.contracts.identities import Reserved, is_own_node, is_remote_node, is_reserved
@@ -17,8 +16,9 @@ from cilia.contracts.ids import Identity
 from cilia.contracts.labels import NAMESPACE, cluster_in, cluster_label
 from cilia.contracts.names import in_cluster
 from cilia.contracts.protocols import protocol_name
-from cilia.dns.quota import NameQuota
-from cilia.proxy.quota import RequestQuota, without_example
+from cilia.model.dns.quota import NameQuota
+from cilia.model.http.quota import RequestQuota, without_example
+from cilia.runtime.concurrency.time_slice import Steps
 
 MAX_PER_PAGE: Final = 1000
 PAGE_BYTES: Final = 960 << 10

@@ -16,8 +16,7 @@ from typing import Final
 import msgspec
 
 from cilia.bus import Bus
-from cilia.concurrency.notify import Broadcast, Wakeup, finishes_within
-from cilia.concurrency.time_slice import TimeSlice, run_sliced
+from cilia.bus.rpc.calls import Calls, serve
 from cilia.contracts.flows import (
     RECORDER_FLOWS,
     RECORDER_RECORD,
@@ -31,11 +30,12 @@ from cilia.contracts.flows import (
 from cilia.contracts.ids import Identity
 from cilia.contracts.messages import Empty, Problem, ProblemCode
 from cilia.contracts.tables import IDENTITIES, IdentityRow
-from cilia.diagnostics.metrics import counter
-from cilia.errors import Refused, Unavailable
-from cilia.policy.observed.record import BadFlows
-from cilia.process.lifecycle import supervise
-from cilia.rpc.calls import Calls, serve
+from cilia.model.policy.observed.record import BadFlows
+from cilia.runtime.concurrency.notify import Broadcast, Wakeup, finishes_within
+from cilia.runtime.concurrency.time_slice import TimeSlice, run_sliced
+from cilia.runtime.diagnostics.metrics import counter
+from cilia.runtime.errors import Refused, Unavailable
+from cilia.runtime.process.lifecycle import supervise
 from cilia.table.subscriber import TableSubscriber
 from services.recorder.config import Config
 from services.recorder.flow_store import FlowStore

@@ -11,7 +11,6 @@ from typing import Final
 
 import msgspec
 
-from cilia.concurrency.time_slice import TimeSlice, collect, run_sliced
 from cilia.contracts.flows import RecordedFlow, ShadowVerdict
 from cilia.contracts.ids import NodeName
 from cilia.contracts.inspection import ClusterNetworks
@@ -19,14 +18,15 @@ from cilia.contracts.keys import Keys
 from cilia.contracts.node_labels import NodeLabels, selectable_labels
 from cilia.contracts.service_parts import read_part, unreadable_part
 from cilia.contracts.tables import Node, PolicyObject
-from cilia.kvstore import Changes, Etcd, Reset
-from cilia.policy.engine.options import Options
-from cilia.policy.engine.service_index import ServiceIndex
-from cilia.policy.language.parse import ParsedPolicy, enforcement_among
-from cilia.policy.observed.shadow import ShadowEvaluator
-from cilia.policy.stored.networks import read_networks, unreadable_networks
-from cilia.policy.stored.recovery import load_policy
-from cilia.replica.unreadable import Unreadable
+from cilia.model.policy.engine.options import Options
+from cilia.model.policy.engine.service_index import ServiceIndex
+from cilia.model.policy.language.parse import ParsedPolicy, enforcement_among
+from cilia.model.policy.observed.shadow import ShadowEvaluator
+from cilia.model.policy.stored.networks import read_networks, unreadable_networks
+from cilia.model.policy.stored.recovery import load_policy
+from cilia.runtime.concurrency.time_slice import TimeSlice, collect, run_sliced
+from cilia.store.kvstore import Changes, Etcd, Reset
+from cilia.store.replica.unreadable import Unreadable
 from cilia.table.subscriber import TableSubscriber
 
 MANY_POLICIES: Final = 100

@@ -10,8 +10,8 @@ from pathlib import Path
 
 import pytest
 
-from cilia.datapath.errors import WrongArchitecture
-from cilia.datapath.objects import load
+from cilia.kernel.datapath.errors import WrongArchitecture
+from cilia.kernel.datapath.objects import load
 from tools.bpf_stack import FRAMES, LIMIT, deepest_chains, depth
 from tools.build import ROOT, compile_bpf
 

@@ -11,7 +11,7 @@ from bench.ours import CLIENT_POLICY, SERVER_POLICY
 from bench.plain import address, mac
 from bench.programs import compiled
 from bench.traffic import Sample
-from cilia.datapath.objects import read_variables
+from cilia.kernel.datapath.objects import read_variables
 
 
 def sample(count: int, cpu_seconds: float) -> Sample:

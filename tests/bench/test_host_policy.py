@@ -10,8 +10,8 @@ from bench.host_policy.rules import allowed_networks, nftables_rules
 from bench.host_policy.traffic import compare_sides
 from bench.plain import plain_nodes
 from bench.traffic import Sample
-from cilia.localcluster.external_host import create_external_host, external_host_of, host_of
-from cilia.localcluster.layout import Layout
+from cilia.cli.localcluster.external_host import create_external_host, external_host_of, host_of
+from cilia.cli.localcluster.layout import Layout
 from laboratory.faults.firewalls import set_firewall
 
 

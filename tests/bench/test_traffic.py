@@ -9,8 +9,8 @@ from bench.nftables import Order, nftables, rule_set
 from bench.ours import ports
 from bench.plain import plain_routing, plain_vxlan
 from bench.traffic import PORT, Generator, TrafficFailed, TrafficPath, compiled_generator
-from cilia.localcluster.layout import Layout
-from cilia.localcluster.namespaces import namespaces_of
+from cilia.cli.localcluster.layout import Layout
+from cilia.cli.localcluster.namespaces import namespaces_of
 
 SECONDS = 0.2
 """Long enough for the generator to get some processor time on a busy machine."""

@@ -12,7 +12,7 @@ from pathlib import Path
 
 import pytest
 
-from cilia.datapath.features import BPFFS, ensure_bpffs
+from cilia.kernel.datapath.features import BPFFS, ensure_bpffs
 
 
 @pytest.fixture

@@ -5,12 +5,12 @@ from collections.abc import Awaitable, Callable
 from dataclasses import dataclass
 from typing import Final, Generic, TypeVar
 
+from cilia.cli.localcluster.cluster import LocalCluster
+from cilia.cli.localcluster.namespaces import delete_namespace
+from cilia.cli.localcluster.pod import Pod, create_pod
 from cilia.contracts.agent import EndpointReference, LocalEndpoint
 from cilia.contracts.messages import Empty
-from cilia.errors import Failure
-from cilia.localcluster.cluster import LocalCluster
-from cilia.localcluster.namespaces import delete_namespace
-from cilia.localcluster.pod import Pod, create_pod
+from cilia.runtime.errors import Failure
 from laboratory.policies import Policies
 from tests.chaos.journal import Journal, Violation
 from tests.chaos.policies import NAMESPACE, policy_text

@@ -10,9 +10,9 @@ from contextlib import AsyncExitStack, contextmanager
 from functools import partial
 from typing import Final
 
-from cilia.localcluster import processes
-from cilia.localcluster.processes import SERVICES
-from cilia.localcluster.traffic import PacketCounts, steady_udp
+from cilia.cli.localcluster import processes
+from cilia.cli.localcluster.processes import SERVICES
+from cilia.cli.localcluster.traffic import PacketCounts, steady_udp
 from laboratory.cluster import LocalCluster
 from laboratory.egress.manifests import ENABLED
 from laboratory.encryption import encrypt
@@ -46,7 +46,7 @@ SETTINGS: Final = {
 }
 DISK_MEBIBYTES: Final = {"etcd": 256, f"agent/{SHAPE.nodes[-1]}": 16}
 """Disks that may be slow or full; etcd writes its log in pieces of 64 MiB."""
-CILIA: Final = (sys.executable, "-m", "cilia.commands.cli")
+CILIA: Final = (sys.executable, "-m", "cilia.cli.commands.cli")
 THREADS: Final = 32
 """Calls under way at once that wait for something that hangs."""
 PER_SECOND: Final = 50

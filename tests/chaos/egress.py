@@ -6,8 +6,8 @@ from contextlib import closing, suppress
 from itertools import count
 from typing import Final
 
-from cilia.errors import Failure
-from cilia.localcluster.cluster import LocalCluster
+from cilia.cli.localcluster.cluster import LocalCluster
+from cilia.runtime.errors import Failure
 from laboratory.balancing.control import Services
 from laboratory.egress.client_log import ClientLog
 from laboratory.egress.eager_pod import EagerPod

@@ -5,7 +5,7 @@ from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from typing import Final
 
-from cilia.localcluster.cluster import LocalCluster
+from cilia.cli.localcluster.cluster import LocalCluster
 from laboratory.encryption import run_encrypt, through_wireguard
 from laboratory.traffic.capture import Capture, capture
 from laboratory.wait import block_until

@@ -4,7 +4,7 @@ import shutil
 import subprocess
 from pathlib import Path
 
-from cilia.localcluster.cluster import LocalCluster
+from cilia.cli.localcluster.cluster import LocalCluster
 from laboratory.faults.etcd_backups import data_directory
 from tests.cluster.convergence import etcdctl
 

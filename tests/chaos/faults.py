@@ -8,8 +8,8 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Final
 
-from cilia.localcluster import processes
-from cilia.localcluster.cluster import LocalCluster
+from cilia.cli.localcluster import processes
+from cilia.cli.localcluster.cluster import LocalCluster
 from laboratory.faults.disks import Disk
 from laboratory.faults.stepped_clock import stepped_clock
 from laboratory.partitions import partition

@@ -6,9 +6,9 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from typing import Final
 
-from cilia.localcluster.cluster import LocalCluster
-from cilia.localcluster.health import find_problem
-from cilia.localcluster.procfs import is_running
+from cilia.cli.localcluster.cluster import LocalCluster
+from cilia.cli.localcluster.health import find_problem
+from cilia.cli.localcluster.procfs import is_running
 from tests.chaos.journal import Journal
 
 LOOK_SECONDS: Final = 0.2

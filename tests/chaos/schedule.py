@@ -10,7 +10,7 @@ from enum import StrEnum
 from random import Random
 from typing import Final, NamedTuple
 
-from cilia.localcluster.processes import SERVICES
+from cilia.cli.localcluster.processes import SERVICES
 from laboratory.partitions import Way
 from tests.chaos.world import DENYING_GROUP, STEADY_GROUP, WATCHED, Role, Rule
 

@@ -9,12 +9,12 @@ from typing import Final
 
 import msgspec
 
+from cilia.cli.localcluster.cluster import LocalCluster
 from cilia.contracts.keys import Keys
 from cilia.contracts.recovery import APPLIED
 from cilia.contracts.tables import Endpoint, PolicyObject
-from cilia.kvstore import Record
-from cilia.localcluster.cluster import LocalCluster
-from cilia.replica.marks import Marks, Step
+from cilia.store.kvstore import Record
+from cilia.store.replica.marks import Marks, Step
 from laboratory.policies import Policies
 from laboratory.traffic.attempts import reaches_tcp
 from laboratory.wait import wait_until, wait_while

@@ -8,10 +8,10 @@ from pathlib import Path
 
 import pytest
 
-from cilia.errors import Unavailable
-from cilia.kvstore import Election, Etcd, EtcdConfig, connect_kvstore
-from cilia.kvstore.channel import Channel
-from cilia.kvstore.schema import message
+from cilia.runtime.errors import Unavailable
+from cilia.store.kvstore import Election, Etcd, EtcdConfig, connect_kvstore
+from cilia.store.kvstore.channel import Channel
+from cilia.store.kvstore.schema import message
 from laboratory.programs.servers import start_etcd
 
 
@@ -103,7 +103,7 @@ async def test_etcd_watch_interrupted_during_catch_up_resumes_at_last_event(tmp_
 
 LEAD = """
 import asyncio, sys
-from cilia.kvstore import Election, EtcdConfig, connect_kvstore
+from cilia.store.kvstore import Election, EtcdConfig, connect_kvstore
 
 async def lead():
     async with connect_kvstore(EtcdConfig(endpoints=(sys.argv[1],))) as etcd:

@@ -4,7 +4,7 @@ from typing import cast
 
 import pytest
 
-from cilia.localcluster.pod import Pod
+from cilia.cli.localcluster.pod import Pod
 from tests.chaos.world import STEADY_GROUP, Client, Role, Rule, World
 
 ALLOWED, DENIED, EITHER = (True, False), (False, True), (True, True)

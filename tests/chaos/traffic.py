@@ -16,9 +16,9 @@ from functools import partial
 from itertools import count
 from typing import Final
 
-from cilia.localcluster.pod import Pod
-from cilia.net.netns import NoNetworkNamespace
-from cilia.reach.timeouts import sliced_timeout
+from cilia.cli.localcluster.pod import Pod
+from cilia.kernel.reach.timeouts import sliced_timeout
+from cilia.runtime.net.netns import NoNetworkNamespace
 from laboratory.traffic.attempts import reaches_tcp
 from laboratory.traffic.capture import MARKER
 from tests.chaos.journal import Violation

@@ -13,7 +13,7 @@ from dataclasses import dataclass, field
 from enum import StrEnum
 from typing import Final, Generic, NamedTuple, TypeVar
 
-from cilia.localcluster.pod import Pod
+from cilia.cli.localcluster.pod import Pod
 
 T = TypeVar("T")
 

@@ -20,7 +20,7 @@ from collections import Counter
 
 import pytest
 
-from cilia.localcluster.cluster import LocalCluster
+from cilia.cli.localcluster.cluster import LocalCluster
 from laboratory.command_line import cilia as run_cilia
 from laboratory.policies import Policies
 from laboratory.pool import ClusterPool, Configuration, clear

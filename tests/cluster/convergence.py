@@ -9,6 +9,8 @@ from typing import NamedTuple, TypeVar
 
 import msgspec
 
+from cilia.cli.localcluster.cluster import LocalCluster
+from cilia.cli.localcluster.layout import netns_path
 from cilia.contracts.agent import EndpointPolicy, EndpointReference, LocalEndpoints, MapContents, MapQuery
 from cilia.contracts.identities import PREFIX_SCOPE, Numbering, Reserved
 from cilia.contracts.ids import Identity
@@ -17,14 +19,12 @@ from cilia.contracts.mesh import Remote, cluster_of
 from cilia.contracts.messages import Empty
 from cilia.contracts.shared_sets import REFERENCE_KEYS
 from cilia.contracts.tables import Endpoint, Node, PolicyEntry, PolicyKey
-from cilia.errors import Failure, Unavailable
-from cilia.kvstore import Record
-from cilia.localcluster.cluster import LocalCluster
-from cilia.localcluster.layout import netns_path
-from cilia.net.tls import CA_FILE, CERTIFICATE, KEY
-from cilia.policy.engine.options import Options
-from services.agent.network.ipcache.closed_blocks import CLOSED
-from services.agent.security.policy.peers import distinguished_peers
+from cilia.model.policy.engine.options import Options
+from cilia.runtime.errors import Failure, Unavailable
+from cilia.runtime.net.tls import CA_FILE, CERTIFICATE, KEY
+from cilia.store.kvstore import Record
+from services.agent.core.ipcache.closed_blocks import CLOSED
+from services.agent.core.policy.peers import distinguished_peers
 from services.policy.resolution.events import read_event
 from services.policy.resolution.parse_cache import ParseCache
 from services.policy.resolution.resolver import EngineResolver

@@ -6,9 +6,9 @@ import socket
 import struct
 from contextlib import contextmanager, suppress
 
-from cilia.dns.files import STATUS_SOCKET, dns_directory
-from cilia.proxy.files import CONTROL_SOCKET, proxy_directory
-from cilia.proxy.processes import MAX_ENVOYS, read_record
+from cilia.envoy.processes import MAX_ENVOYS, read_record
+from cilia.model.dns.files import STATUS_SOCKET, dns_directory
+from cilia.model.http.files import CONTROL_SOCKET, proxy_directory
 
 
 def supervisor_in(directory, name=CONTROL_SOCKET):

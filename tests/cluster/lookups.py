@@ -7,8 +7,8 @@ import dns.exception
 import dns.message
 import dns.query
 
-from cilia.localcluster.layout import netns_path
-from cilia.net.netns import inside
+from cilia.cli.localcluster.layout import netns_path
+from cilia.runtime.net.netns import inside
 
 
 def gateways(pod):

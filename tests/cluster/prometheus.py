@@ -17,9 +17,9 @@ import yaml
 from prometheus_client.metrics_core import Metric
 from prometheus_client.openmetrics.parser import text_string_to_metric_families
 
-from cilia.localcluster.cluster import LocalCluster
-from cilia.localcluster.layout import HUB_ADDRESS
-from cilia.localcluster.processes import AGENT_METRICS_PORT, FIRST_HEALTH_PORT, HUBBLE_METRICS_PORT, SERVICES
+from cilia.cli.localcluster.cluster import LocalCluster
+from cilia.cli.localcluster.layout import HUB_ADDRESS
+from cilia.cli.localcluster.processes import AGENT_METRICS_PORT, FIRST_HEALTH_PORT, HUBBLE_METRICS_PORT, SERVICES
 from tests.unit.deploy.monitoring import ALERTS
 
 PORTS = {service: FIRST_HEALTH_PORT + number for number, service in enumerate(SERVICES)} | {

@@ -7,7 +7,7 @@ import json
 
 import pytest
 
-from cilia.localcluster.cluster import LocalCluster
+from cilia.cli.localcluster.cluster import LocalCluster
 from laboratory.policies import Policies
 from laboratory.traffic.attempts import reaches_icmp
 

@@ -8,8 +8,8 @@ from pathlib import Path
 
 import pytest
 
-from cilia.commands.admin.protections import read_state
-from cilia.localcluster.cluster import LocalCluster
+from cilia.cli.commands.admin.protections import read_state
+from cilia.cli.localcluster.cluster import LocalCluster
 from laboratory.faults.etcd_backups import data_directory, restore_snapshot, save_snapshot
 from laboratory.policies import Policies
 from laboratory.pool import Configuration

@@ -8,12 +8,12 @@ from tempfile import TemporaryDirectory
 
 import pytest
 
+from cilia.cli.localcluster.cluster import LocalCluster
+from cilia.cli.localcluster.layout import Layout
+from cilia.cli.localcluster.namespaces import create_namespace, delete_namespace
 from cilia.contracts.agent import CreateEndpoint, EndpointReference, LocalEndpoint, MapContents, MapQuery
 from cilia.contracts.messages import Message
-from cilia.errors import Refused
-from cilia.localcluster.cluster import LocalCluster
-from cilia.localcluster.layout import Layout
-from cilia.localcluster.namespaces import create_namespace, delete_namespace
+from cilia.runtime.errors import Refused
 from laboratory.command_line import run_program
 from laboratory.policies import Policies
 from laboratory.programs.servers import free_port

@@ -14,13 +14,13 @@ from dataclasses import replace
 
 import pytest
 
-from cilia.commands.connectivity import check as running
-from cilia.commands.connectivity.check import ConnectivityTest, PolicyNotEnforced, Result, open_check
-from cilia.commands.connectivity.paths import ProbePath, Role
-from cilia.commands.connectivity.steps import STEPS, Step
-from cilia.commands.session import open_session
-from cilia.localcluster.cluster import LocalCluster
-from cilia.localcluster.external_host import ADDRESS, IPV6
+from cilia.cli.commands.connectivity import check as running
+from cilia.cli.commands.connectivity.check import ConnectivityTest, PolicyNotEnforced, Result, open_check
+from cilia.cli.commands.connectivity.paths import ProbePath, Role
+from cilia.cli.commands.connectivity.steps import STEPS, Step
+from cilia.cli.commands.session import open_session
+from cilia.cli.localcluster.cluster import LocalCluster
+from cilia.cli.localcluster.external_host import ADDRESS, IPV6
 from laboratory.policies import Policies
 from laboratory.pool import Configuration
 
@@ -133,7 +133,7 @@ def test_interrupted_connectivity_check_cleans_up(
     cluster: LocalCluster, policies: Policies, number: signal.Signals
 ) -> None:
     command = ["env", "--default-signal=INT", sys.executable]  # a job in the background ignores it
-    command += ["-m", "cilia.commands.cli", "--cluster", cluster.layout.name, "connectivity", "test"]
+    command += ["-m", "cilia.cli.commands.cli", "--cluster", cluster.layout.name, "connectivity", "test"]
     with subprocess.Popen(command, stdout=subprocess.PIPE, text=True) as process:
         assert process.stdout is not None
         assert process.stdout.readline().startswith("without policy"), "its second step is under way"

@@ -13,8 +13,8 @@ from pathlib import Path
 
 import pytest
 
-from cilia.dns.files import PROXY_DEVICE, STATUS_SOCKET, dns_directory
-from cilia.dns.message import Rcode
+from cilia.model.dns.files import PROXY_DEVICE, STATUS_SOCKET, dns_directory
+from cilia.model.dns.message import Rcode
 from laboratory.balancing.control import Services
 from laboratory.balancing.manifests import service
 from laboratory.dns.streams import Streams, answer, id_and_rcode, query

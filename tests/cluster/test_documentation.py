@@ -12,7 +12,7 @@ from pkgutil import iter_modules
 import pytest
 
 from cilia import contracts
-from cilia.localcluster.terminal import run_in_pty, shell_environment
+from cilia.cli.localcluster.terminal import run_in_pty, shell_environment
 from tools.tree import ROOT
 
 pytestmark = pytest.mark.cluster

@@ -9,9 +9,9 @@ from contextlib import asynccontextmanager
 
 import pytest
 
-from cilia.localcluster.cluster import LocalCluster
-from cilia.localcluster.pod import Pod
-from cilia.localcluster.traffic import PacketCounts, steady_udp
+from cilia.cli.localcluster.cluster import LocalCluster
+from cilia.cli.localcluster.pod import Pod
+from cilia.cli.localcluster.traffic import PacketCounts, steady_udp
 from laboratory.policies import Policies
 from laboratory.traffic.attempts import reaches_tcp
 from laboratory.traffic.echo_servers import echoing
@@ -77,7 +77,7 @@ async def audited_flows(cluster: LocalCluster, count: int) -> AsyncIterator[list
     complete after it.
     """
     words = ("--cluster", cluster.layout.name, "monitor", "--audited", "--count", str(count), "--timeout", "60")
-    command = [sys.executable, "-m", "cilia.commands.cli", *words, "-o", "json"]
+    command = [sys.executable, "-m", "cilia.cli.commands.cli", *words, "-o", "json"]
     monitor = subprocess.Popen(command, stdout=subprocess.PIPE, stderr=subprocess.PIPE, text=True)
     assert monitor.stderr is not None
     assert "listening" in await asyncio.to_thread(monitor.stderr.readline)

@@ -12,10 +12,10 @@ from itertools import product
 import pytest
 
 from cilia.abi.enums import DropReason, Hook
+from cilia.cli.localcluster.cluster import LocalCluster
+from cilia.cli.localcluster.pod import Pod
+from cilia.cli.localcluster.traffic import PacketCounts, steady_udp
 from cilia.contracts.agent import MapContents, MapQuery
-from cilia.localcluster.cluster import LocalCluster
-from cilia.localcluster.pod import Pod
-from cilia.localcluster.traffic import PacketCounts, steady_udp
 from laboratory.policies import Policies
 from laboratory.traffic.attempts import reaches_tcp
 from laboratory.traffic.echo_servers import serve_tcp, serve_udp

@@ -7,8 +7,8 @@ from contextlib import closing
 
 import pytest
 
-from cilia.localcluster.cluster import LocalCluster
-from cilia.localcluster.pod import Pod
+from cilia.cli.localcluster.cluster import LocalCluster
+from cilia.cli.localcluster.pod import Pod
 from laboratory.policies import Policies
 from laboratory.pool import Configuration, in_both_modes
 

@@ -4,9 +4,9 @@ from contextlib import closing
 
 import pytest
 
-from cilia.localcluster.cluster import LocalCluster
-from cilia.localcluster.demo.dns import look_up, serve_names
-from cilia.localcluster.demo.names import HTTPS, connect
+from cilia.cli.localcluster.cluster import LocalCluster
+from cilia.cli.localcluster.demo.dns import look_up, serve_names
+from cilia.cli.localcluster.demo.names import HTTPS, connect
 from laboratory.policies import Policies
 from laboratory.pool import Configuration
 from laboratory.wait import block_until

@@ -13,12 +13,12 @@ from pathlib import Path
 
 import pytest
 
-from cilia.localcluster.cluster import ClusterExists, LocalCluster
-from cilia.localcluster.layout import Layout, netns_path
-from cilia.localcluster.namespaces import namespaces_of
-from cilia.localcluster.processes import SERVICES
-from cilia.localcluster.procfs import is_running, marked_pids
-from cilia.localcluster.state import load_state
+from cilia.cli.localcluster.cluster import ClusterExists, LocalCluster
+from cilia.cli.localcluster.layout import Layout, netns_path
+from cilia.cli.localcluster.namespaces import namespaces_of
+from cilia.cli.localcluster.processes import SERVICES
+from cilia.cli.localcluster.procfs import is_running, marked_pids
+from cilia.cli.localcluster.state import load_state
 from laboratory.command_line import cilia
 from laboratory.wait import block_until
 
@@ -26,7 +26,7 @@ pytestmark = [pytest.mark.cluster, pytest.mark.timeout(600)]
 
 
 def begin(name: str) -> "subprocess.Popen[bytes]":
-    command = [sys.executable, "-m", "cilia.commands.cli", "cluster", "up", "--name", name, "--nodes", "1"]
+    command = [sys.executable, "-m", "cilia.cli.commands.cli", "cluster", "up", "--name", name, "--nodes", "1"]
     return subprocess.Popen(command, stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL)
 
 

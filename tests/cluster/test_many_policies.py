@@ -8,8 +8,8 @@ from pathlib import Path
 import pytest
 import yaml
 
-from cilia.localcluster.cluster import LocalCluster
-from cilia.localcluster.processes import MAX_PAYLOAD_BYTES
+from cilia.cli.localcluster.cluster import LocalCluster
+from cilia.cli.localcluster.processes import MAX_PAYLOAD_BYTES
 from laboratory.policies import Policies
 from tests.cluster.convergence import differences
 

@@ -13,7 +13,7 @@ from laboratory.pool import Configuration
 pytestmark = pytest.mark.cluster
 
 CLUSTER_CONFIG = Configuration(nodes=2)
-CILIA = (sys.executable, "-m", "cilia.commands.cli")
+CILIA = (sys.executable, "-m", "cilia.cli.commands.cli")
 HOST = """
 ip link set lo up
 ip link add eth0 type veth peer name switch

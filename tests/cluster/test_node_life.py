@@ -6,11 +6,11 @@ import subprocess
 
 import pytest
 
-from cilia.localcluster.cluster import LocalCluster
-from cilia.localcluster.layout import netns_path
-from cilia.localcluster.namespaces import delete_namespace
-from cilia.localcluster.pod import Pod
-from cilia.net.netns import inside
+from cilia.cli.localcluster.cluster import LocalCluster
+from cilia.cli.localcluster.layout import netns_path
+from cilia.cli.localcluster.namespaces import delete_namespace
+from cilia.cli.localcluster.pod import Pod
+from cilia.runtime.net.netns import inside
 from laboratory.policies import Policies
 from laboratory.traffic.attempts import reaches_tcp
 from laboratory.wait import wait_until, wait_while
@@ -45,7 +45,7 @@ def leave(cluster: LocalCluster, name: str) -> None:
     agent = cluster.process(f"agent/{NODE}")
     cluster.kill(f"agent/{NODE}")
     flags = agent.command[agent.command.index("services.agent") + 1 :]
-    command = (*agent.command[:2], "services.agent.teardown", *flags, "--node", name)
+    command = (*agent.command[:2], "services.agent.programs.teardown", *flags, "--node", name)
     done = subprocess.run(
         ["nsenter", f"--net={netns_path(agent.namespace)}", *command], capture_output=True, text=True, check=False
     )

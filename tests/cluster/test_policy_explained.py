@@ -8,10 +8,10 @@ from concurrent.futures import ThreadPoolExecutor
 import pytest
 
 from cilia.bus import BusConfig, connect_bus
+from cilia.cli.localcluster.cluster import LocalCluster
+from cilia.cli.localcluster.layout import netns_path
 from cilia.contracts.explanations import Explained, ExplainFlow, PeerSelector
-from cilia.localcluster.cluster import LocalCluster
-from cilia.localcluster.layout import netns_path
-from cilia.net.netns import enter
+from cilia.runtime.net.netns import enter
 from laboratory.policies import Policies
 from laboratory.traffic.connectivity import DNS, HTTP, OTHER, Attempt, differences, serving
 from tests.cluster.test_policy_on_traffic import DB_ISOLATED, WEB_FROM_CLIENTS, everything, make_pods

@@ -4,8 +4,8 @@ change.
 
 import pytest
 
-from cilia.localcluster.cluster import LocalCluster
-from cilia.localcluster.pod import Pod
+from cilia.cli.localcluster.cluster import LocalCluster
+from cilia.cli.localcluster.pod import Pod
 from laboratory.policies import Policies
 from laboratory.traffic.connectivity import DNS, HTTP, Attempt, differences, serving
 from tests.cluster.convergence import converge

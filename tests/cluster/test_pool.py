@@ -2,9 +2,9 @@
 
 import pytest
 
+from cilia.cli.localcluster.cluster import LocalCluster
 from cilia.contracts.agent import AgentStatus, EndpointReference
 from cilia.contracts.messages import Empty
-from cilia.localcluster.cluster import LocalCluster
 from laboratory.traffic.attempts import reaches_icmp
 from tests.cluster.convergence import converge
 

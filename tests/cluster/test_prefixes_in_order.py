@@ -9,12 +9,12 @@ from ipaddress import ip_address
 
 import pytest
 
-from cilia.localcluster import external_host
-from cilia.localcluster.cluster import LocalCluster
-from cilia.localcluster.machine import Machine
-from cilia.localcluster.namespaces import ip
-from cilia.localcluster.pod import Pod
-from cilia.localcluster.traffic import steady_udp
+from cilia.cli.localcluster import external_host
+from cilia.cli.localcluster.cluster import LocalCluster
+from cilia.cli.localcluster.machine import Machine
+from cilia.cli.localcluster.namespaces import ip
+from cilia.cli.localcluster.pod import Pod
+from cilia.cli.localcluster.traffic import steady_udp
 from laboratory.policies import Policies
 from laboratory.pool import ClusterPool, Configuration
 from laboratory.traffic.attempts import reaches_tcp

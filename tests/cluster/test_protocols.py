@@ -9,9 +9,9 @@ from itertools import product
 
 import pytest
 
+from cilia.cli.localcluster.cluster import LocalCluster
+from cilia.cli.localcluster.pod import Pod
 from cilia.contracts.protocols import IpProtocol
-from cilia.localcluster.cluster import LocalCluster
-from cilia.localcluster.pod import Pod
 from laboratory.policies import Policies
 from laboratory.pool import Configuration
 

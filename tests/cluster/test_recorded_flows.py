@@ -10,8 +10,8 @@ from typing import Any
 
 import pytest
 
-from cilia.localcluster.cluster import LocalCluster
-from cilia.localcluster.pod import Pod
+from cilia.cli.localcluster.cluster import LocalCluster
+from cilia.cli.localcluster.pod import Pod
 from laboratory.policies import Policies
 from laboratory.traffic.connectivity import HTTP, OTHER, reaches, serving
 from laboratory.wait import block_until
@@ -136,7 +136,7 @@ async def test_recorded_flows_survive_recorder_restart(cluster: LocalCluster, po
 
 @contextmanager
 def following(cluster: LocalCluster) -> Iterator["subprocess.Popen[str]"]:
-    command = [sys.executable, "-m", "cilia.commands.cli", "--cluster", cluster.layout.name]
+    command = [sys.executable, "-m", "cilia.cli.commands.cli", "--cluster", cluster.layout.name]
     command += ["policy", "shadow", "--follow", "-o", "json"]
     with subprocess.Popen(command, stdout=subprocess.PIPE, stderr=subprocess.PIPE, text=True) as process:
         try:

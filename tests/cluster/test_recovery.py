@@ -11,7 +11,7 @@ from pathlib import Path
 import pytest
 import yaml
 
-from cilia.localcluster.cluster import LocalCluster
+from cilia.cli.localcluster.cluster import LocalCluster
 from laboratory.faults.etcd_backups import data_directory, restore_snapshot, save_snapshot
 from laboratory.kubernetes.fake_api.server import start_double
 from laboratory.policies import Policies
@@ -102,7 +102,7 @@ class Shop:
 @contextmanager
 def watching(cluster: LocalCluster, directory: Path) -> Iterator[None]:
     command = ("--cluster", cluster.layout.name, "policy", "watch", "--owner", "git", str(directory))
-    with subprocess.Popen([sys.executable, "-m", "cilia.commands.cli", *command]) as watcher:
+    with subprocess.Popen([sys.executable, "-m", "cilia.cli.commands.cli", *command]) as watcher:
         try:
             yield
         finally:

@@ -6,10 +6,10 @@ import asyncio
 
 import pytest
 
+from cilia.cli.localcluster.cluster import LocalCluster
 from cilia.contracts.agent import LocalEndpoints
 from cilia.contracts.identities import Numbering
 from cilia.contracts.messages import Empty
-from cilia.localcluster.cluster import LocalCluster
 from laboratory.policies import Policies
 from laboratory.pool import Configuration
 from laboratory.wait import wait_until

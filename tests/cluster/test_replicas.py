@@ -4,9 +4,9 @@ import asyncio
 
 import pytest
 
+from cilia.cli.localcluster.cluster import LocalCluster
 from cilia.contracts.policies import POLICY_APPLY, ApplyPolicies
-from cilia.errors import Refused, Unavailable
-from cilia.localcluster.cluster import LocalCluster
+from cilia.runtime.errors import Refused, Unavailable
 from laboratory.balancing.control import Services
 from laboratory.partitions import partition
 from laboratory.policies import Policies

@@ -9,8 +9,8 @@ from pathlib import Path
 
 import pytest
 
-from cilia.errors import Refused
-from cilia.localcluster.cluster import LocalCluster
+from cilia.cli.localcluster.cluster import LocalCluster
+from cilia.runtime.errors import Refused
 from laboratory.faults.etcd_backups import copy_data, put_data_back, restore_snapshot, save_snapshot
 from laboratory.policies import Policies
 from laboratory.pool import Configuration

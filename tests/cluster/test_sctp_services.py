@@ -9,9 +9,9 @@ from scapy.layers.inet import IP
 from scapy.layers.sctp import SCTP, SCTPChunkData
 from scapy.packet import Raw
 
+from cilia.cli.localcluster.cluster import LocalCluster
+from cilia.cli.localcluster.machine import Machine
 from cilia.contracts.services import SERVICES
-from cilia.localcluster.cluster import LocalCluster
-from cilia.localcluster.machine import Machine
 from laboratory.balancing.clients import ANSWER_SECONDS
 from laboratory.balancing.control import Services
 from laboratory.balancing.manifests import PORT, TARGET_PORT, service

@@ -14,12 +14,12 @@ from urllib.request import urlopen
 
 import pytest
 
-from cilia.localcluster.cluster import LocalCluster
-from cilia.localcluster.layout import netns_path
-from cilia.localcluster.processes import AGENT_METRICS_PORT
-from cilia.localcluster.state import load_state
-from cilia.localcluster.traffic import PacketCounts, steady_udp
-from cilia.net.tls import CERTIFICATE
+from cilia.cli.localcluster.cluster import LocalCluster
+from cilia.cli.localcluster.layout import netns_path
+from cilia.cli.localcluster.processes import AGENT_METRICS_PORT
+from cilia.cli.localcluster.state import load_state
+from cilia.cli.localcluster.traffic import PacketCounts, steady_udp
+from cilia.runtime.net.tls import CERTIFICATE
 from laboratory.policies import Policies
 from laboratory.pool import Configuration
 from laboratory.traffic.echo_servers import serve_tcp, serve_udp
@@ -133,7 +133,7 @@ async def test_stolen_certificate_is_revoked_without_disruption(
     def try_as(stolen: Path) -> str:
         """Return why whoever has a pair is not let in."""
         where = ("--cluster", cluster.layout.name, "--nats", cluster.layout.nats, "--tls", str(stolen))
-        command = ("nsenter", f"--net={netns_path(cluster.layout.hub)}", sys.executable, "-m", "cilia.commands.cli")
+        command = ("nsenter", f"--net={netns_path(cluster.layout.hub)}", sys.executable, "-m", "cilia.cli.commands.cli")
         tried = subprocess.run((*command, *where, "node", "list"), capture_output=True, text=True, check=False)
         return tried.stderr if tried.returncode else ""
 

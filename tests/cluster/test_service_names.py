@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from cilia.dns.files import dns_directory
+from cilia.model.dns.files import dns_directory
 from laboratory.pool import Configuration
 from laboratory.wait import block_until
 from tests.cluster.helper_processes import frozen_processes

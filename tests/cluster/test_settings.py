@@ -7,8 +7,8 @@ from typing import Any
 
 import pytest
 
-from cilia.localcluster.cluster import LocalCluster
-from cilia.localcluster.traffic import steady_udp
+from cilia.cli.localcluster.cluster import LocalCluster
+from cilia.cli.localcluster.traffic import steady_udp
 from laboratory.policies import Policies
 from laboratory.traffic.echo_servers import serve_udp
 

@@ -5,8 +5,8 @@ import asyncio
 import pytest
 
 from cilia.bus import BusConfig, connect_bus
+from cilia.cli.localcluster.traffic import steady_udp
 from cilia.contracts.tables import RESOLVED
-from cilia.localcluster.traffic import steady_udp
 from cilia.table.subscriber import TableSubscriber
 from laboratory.traffic.echo_servers import serve_udp
 from laboratory.wait import block_until

@@ -12,10 +12,10 @@ from pathlib import Path
 
 import pytest
 
-from cilia.localcluster.cluster import LocalCluster
+from cilia.cli.localcluster.cluster import LocalCluster
 from laboratory.policies import Policies
 from laboratory.pool import Configuration
-from tests.unit.balancing.texts import service
+from tests.unit.model.balancing.texts import service
 
 pytestmark = [pytest.mark.cluster, pytest.mark.timeout(600)]
 ALTERS_CLUSTER = True
@@ -71,7 +71,16 @@ def test_sysdump_is_complete_and_contains_no_secrets(cluster: LocalCluster, poli
 
 
 def test_sysdump_writes_to_stdout_unless_it_is_terminal(cluster: LocalCluster) -> None:
-    command = [sys.executable, "-m", "cilia.commands.cli", "--cluster", cluster.layout.name, "sysdump", "--file", "-"]
+    command = [
+        sys.executable,
+        "-m",
+        "cilia.cli.commands.cli",
+        "--cluster",
+        cluster.layout.name,
+        "sysdump",
+        "--file",
+        "-",
+    ]
     written = subprocess.run(command, stdout=subprocess.PIPE, check=True).stdout
     with tarfile.open(fileobj=io.BytesIO(written)) as archive:
         assert {"node1", "node2"} <= {name.split("/")[2] for name in archive.getnames() if "/nodes/" in name}

@@ -11,9 +11,9 @@ from pathlib import Path
 import msgspec
 import pytest
 
-from cilia.configuration.config import load
-from cilia.localcluster.cluster import LocalCluster
-from cilia.localcluster.traffic import steady_udp
+from cilia.cli.localcluster.cluster import LocalCluster
+from cilia.cli.localcluster.traffic import steady_udp
+from cilia.runtime.configuration.config import load
 from laboratory.policies import Policies
 from laboratory.pool import Configuration
 from laboratory.programs.systemd import UNITS, Machine, boot, write_toml
@@ -22,8 +22,8 @@ from laboratory.traffic.attempts import reaches_icmp
 from laboratory.traffic.echo_servers import echoing
 from laboratory.traffic.streams import steady_connections
 from laboratory.wait import block_until, wait_until
-from services.agent.config import Config as AgentConfig
-from services.agent.pods.endpoint.veth import GATEWAY_MAC
+from services.agent.base.config import Config as AgentConfig
+from services.agent.core.endpoint.veth import GATEWAY_MAC
 from services.policy.config import Config as PolicyConfig
 from tests.cluster.test_dns_over_tcp import POLICY, look_up
 from tests.cluster.test_faults import OTHER
@@ -143,7 +143,7 @@ def test_netns_mounted_after_agent_start_stays_usable_across_restarts(cluster: L
     def call(command: str) -> str:
         variables = [f"{name}={value}" for name, value in plugin.environment(command, "one", "later").items()]
         given = json.dumps(plugin.configuration)
-        done = machine.run("env", *variables, "/opt/source/cilia/cni/cilia-cni", text=given)
+        done = machine.run("env", *variables, "/opt/source/cilia/kernel/cni/cilia-cni", text=given)
         assert done.returncode == 0, done.stdout
         return done.stdout
 

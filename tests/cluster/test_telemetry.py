@@ -9,12 +9,12 @@ from pathlib import Path
 import promql_parser as promql
 import pytest
 
+from cilia.cli.localcluster.cluster import LocalCluster
+from cilia.cli.localcluster.layout import HUB_ADDRESS
+from cilia.cli.localcluster.pod import Pod
 from cilia.contracts.agent import AgentStatus
 from cilia.contracts.messages import Empty
-from cilia.hubble.metric_options import CONTEXT_LABELS
-from cilia.localcluster.cluster import LocalCluster
-from cilia.localcluster.layout import HUB_ADDRESS
-from cilia.localcluster.pod import Pod
+from cilia.flows.hubble.metric_options import CONTEXT_LABELS
 from laboratory.balancing.control import Services
 from laboratory.bgp.manifests import cluster_config, peer_config
 from laboratory.policies import Policies

@@ -7,7 +7,7 @@ from typing import Final
 
 from tests.compose.cluster import ComposeCluster
 
-CILIA: Final = f"{shlex.quote(sys.executable)} -m cilia.commands.cli"
+CILIA: Final = f"{shlex.quote(sys.executable)} -m cilia.cli.commands.cli"
 
 
 def connect_from_host(cluster: ComposeCluster) -> None:

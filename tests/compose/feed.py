@@ -4,10 +4,10 @@ import socket
 import subprocess
 import sys
 
-from cilia.dns.message import Rcode, Record, RecordType, build, make_response, name_text, parse
+from cilia.model.dns.message import Rcode, Record, RecordType, build, make_response, name_text, parse
 
 if __name__ == "__main__":
-    subprocess.Popen([sys.executable, "-m", "cilia.localcluster.http_server", "feed", "80"])
+    subprocess.Popen([sys.executable, "-m", "cilia.cli.localcluster.http_server", "feed", "80"])
     server = socket.socket(type=socket.SOCK_DGRAM)
     server.bind(("0.0.0.0", 53))
     address = socket.inet_aton(socket.gethostbyname(socket.gethostname()))

@@ -1,6 +1,6 @@
 """Steps for the profile ``bgp``. Two nodes peer with each other, so no router is needed."""
 
-from cilia.bird.config import DEFAULT_LISTEN_PORT
+from cilia.kernel.bird.config import DEFAULT_LISTEN_PORT
 from laboratory.balancing.control import text_of
 from laboratory.bgp.manifests import NODE_ASN, POD_NETWORKS, advertisement, cluster_config, peer, peer_config
 from laboratory.wait import block_until

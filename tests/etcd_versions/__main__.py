@@ -18,7 +18,7 @@ from tools.tree import ROOT
 PACKAGES: Final = ("etcd-server", "etcd-client")
 CACHE: Final = ROOT / "build/etcd/sid"
 TESTS: Final = (
-    "tests/unit/kvstore",
+    "tests/unit/store/kvstore",
     "tests/unit/laboratory/simulation/servers/test_etcd.py",
     "tests/unit/mesh/gateway",
     "tests/unit/operator/test_compaction.py",

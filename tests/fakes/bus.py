@@ -16,10 +16,10 @@ from cilia.bus import Bus, BusCounters
 from cilia.bus.client import Deliver
 from cilia.bus.payload import address, require_fit, with_patience
 from cilia.bus.refusals import Refusals
-from cilia.concurrency.notify import Broadcast
 from cilia.contracts.messages import Message
 from cilia.contracts.subjects import Subjects
-from cilia.errors import NoResponders, Unavailable
+from cilia.runtime.concurrency.notify import Broadcast
+from cilia.runtime.errors import NoResponders, Unavailable
 
 R = TypeVar("R")
 MAX_BYTES = 1_048_576

@@ -2,7 +2,7 @@
 
 from dataclasses import dataclass, field
 
-from cilia.concurrency.notify import Broadcast
+from cilia.runtime.concurrency.notify import Broadcast
 
 
 @dataclass

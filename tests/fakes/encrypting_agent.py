@@ -5,6 +5,7 @@ import base64
 import secrets
 
 from cilia.bus import Bus
+from cilia.bus.rpc.calls import serve_node
 from cilia.contracts.encryption import (
     DEFAULT_PORT,
     NodeEncryption,
@@ -17,7 +18,6 @@ from cilia.contracts.encryption import (
 from cilia.contracts.ipam import Registered
 from cilia.contracts.messages import Empty
 from cilia.contracts.tables import WireguardKey
-from cilia.rpc.calls import serve_node
 
 
 def new_key(slot: int = 0) -> WireguardKey:

@@ -1,6 +1,6 @@
 """An in-memory fake of etcd: keys, revisions, transactions, leases, watches and fault injection.
 
-It is compared with the real one in tests/unit/kvstore/test_fake.py.
+It is compared with the real one in tests/unit/store/kvstore/test_fake.py.
 """
 
 import asyncio
@@ -9,10 +9,10 @@ from dataclasses import replace
 from itertools import count
 from typing import Any
 
-from cilia.concurrency.deadline import check_deadline
-from cilia.concurrency.notify import Broadcast
-from cilia.errors import Failure, Unavailable
-from cilia.kvstore import (
+from cilia.runtime.concurrency.deadline import check_deadline
+from cilia.runtime.concurrency.notify import Broadcast
+from cilia.runtime.errors import Failure, Unavailable
+from cilia.store.kvstore import (
     Batch,
     Compacted,
     Etcd,
@@ -27,7 +27,7 @@ from cilia.kvstore import (
     delete_prefix,
     put,
 )
-from cilia.kvstore.watch import IDLE_SECONDS
+from cilia.store.kvstore.watch import IDLE_SECONDS
 
 _VALUE = 3  # Compare.CompareTarget
 _NOTHING = Record("", b"", 0, 0)

@@ -6,8 +6,8 @@ from contextlib import ExitStack, closing
 
 import pytest
 
-from cilia.localcluster.layout import HUB_ADDRESS
-from cilia.localcluster.machine import Machine
+from cilia.cli.localcluster.layout import HUB_ADDRESS
+from cilia.cli.localcluster.machine import Machine
 from laboratory.balancing.manifests import address_pool, service
 from laboratory.bgp.fabric import Fabric
 from laboratory.bgp.manifests import advertisement, cluster_config, peer_config

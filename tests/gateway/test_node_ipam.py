@@ -5,7 +5,7 @@ from contextlib import ExitStack
 
 import pytest
 
-from cilia.localcluster.cluster import LocalCluster
+from cilia.cli.localcluster.cluster import LocalCluster
 from laboratory.balancing.manifests import service
 from laboratory.kubernetes.gateway_api import gateway, ingress, route
 from laboratory.policies import Policies

@@ -4,11 +4,11 @@ import shutil
 
 import pytest
 
-from cilia.net.netns import netns_cookie, own_netns_cookie
-from cilia.proxy.runner_files import ReplicaRecord
+from cilia.envoy.runner_files import ReplicaRecord
+from cilia.runtime.net.netns import netns_cookie, own_netns_cookie
 from laboratory.programs.envoy import envoy_path
 from laboratory.wait import block_until
-from services.agent.pods.gateway_replicas.runners import ReplicaRunner
+from services.agent.features.gateway_replicas.runners import ReplicaRunner
 
 
 @pytest.fixture

@@ -7,7 +7,7 @@ from collections.abc import AsyncIterator, Callable
 
 import pytest
 
-from cilia.policy.language.parse import MAX_RULES
+from cilia.model.policy.language.parse import MAX_RULES
 from laboratory.kubernetes.apiserver import ApiServer
 from laboratory.wait import wait_until
 from services.kubernetes.api.client import Request, connect_api

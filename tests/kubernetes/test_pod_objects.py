@@ -4,14 +4,14 @@ import json
 
 import pytest
 
-from cilia.balancing.parse import parse_objects
+from cilia.model.balancing.parse import parse_objects
 from services.kubernetes.api.client import Request
 from services.kubernetes.api.errors import Rejected
 from services.kubernetes.api.resources import IMPORTED
 from services.kubernetes.api.writer import Writer
 from tests.kubernetes.test_definitions import api
-from tests.unit.balancing.objects import pod_pool, redirect
-from tests.unit.egress import objects as egress
+from tests.unit.model.balancing.objects import pod_pool, redirect
+from tests.unit.model.egress import objects as egress
 
 __all__ = ["api"]
 

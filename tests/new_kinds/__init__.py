@@ -15,7 +15,7 @@ def build_tree(tree: Path) -> Path:
     for package in ("cilia", "services"):
         shutil.copytree(ROOT / package, tree / package)
     for module in ("policy/language/quarantine.py", "balancing/banner.py"):
-        shutil.copy(Path(__file__).with_name(Path(module).name), tree / "cilia" / module)
+        shutil.copy(Path(__file__).with_name(Path(module).name), tree / "cilia/model" / module)
     kinds = tree / "cilia/contracts/kinds.py"
     kinds.write_text(kinds.read_text().replace("]\nKINDS", f"{DECLARATIONS}]\nKINDS"))
     return tree

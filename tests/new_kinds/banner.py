@@ -2,11 +2,11 @@
 
 from typing import ClassVar
 
-from cilia.balancing.fields import read_spec
 from cilia.contracts.specs import Spec
-from cilia.policy.language.documents import Mapping
-from cilia.policy.language.formats import Format
-from cilia.policy.language.schemas.blocks import TEXT, closed_spec
+from cilia.manifests.documents import Mapping
+from cilia.manifests.formats import Format
+from cilia.manifests.schemas import TEXT, closed_spec
+from cilia.model.balancing.fields import read_spec
 
 
 class BannerSpec(Spec, frozen=True, kw_only=True):

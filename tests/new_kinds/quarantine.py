@@ -1,11 +1,11 @@
 """An example kind for the policy component: it isolates the selected pods in all namespaces."""
 
-from cilia.policy.engine.rules import Spec
-from cilia.policy.language.documents import Mapping
-from cilia.policy.language.formats import Format
-from cilia.policy.language.schemas.blocks import closed_spec
-from cilia.policy.language.schemas.selectors import SELECTOR
-from cilia.policy.language.selectors import kubernetes_key, read_subject
+from cilia.manifests.documents import Mapping
+from cilia.manifests.formats import Format
+from cilia.manifests.schemas import closed_spec
+from cilia.model.policy.engine.rules import Spec
+from cilia.model.policy.language.schemas.selectors import SELECTOR
+from cilia.model.policy.language.selectors import kubernetes_key, read_subject
 
 
 def read_quarantine(body: Mapping, _name: str, namespace: str) -> tuple[Spec, ...]:

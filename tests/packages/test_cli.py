@@ -27,8 +27,8 @@ ctypes.CDLL = lambda *arguments, **options: object()
 def refuse(event, arguments):
     assert event != "open" or not str(arguments[0]).startswith(("/proc", "/sys")), arguments
 sys.addaudithook(refuse)
-import cilia.commands
-for module in pkgutil.walk_packages(cilia.commands.__path__, "cilia.commands."):
+import cilia.cli.commands
+for module in pkgutil.walk_packages(cilia.cli.commands.__path__, "cilia.cli.commands."):
     print(importlib.import_module(module.name).__name__)
 """
 
@@ -65,7 +65,7 @@ def test_cli_accepts_the_example_policies_and_rejects_a_misspelt_policy(cli, no_
 
 
 def test_cli_only_package_imports_every_command_without_linux_or_server_dependencies(cli):
-    assert "cilia.commands.admin.install" in cli.run("python", "-c", LIBRARY + IMPORT_WITHOUT_LINUX).split()
+    assert "cilia.cli.commands.admin.install" in cli.run("python", "-c", LIBRARY + IMPORT_WITHOUT_LINUX).split()
     assert "install" in cli.run("cilia", "completion", "bash")
 
 
@@ -92,7 +92,7 @@ def test_cli_only_package_offers_the_typed_python_client(cli):
 
 
 def test_cli_only_package_finds_bundled_helm_chart(cli):
-    found = cli.run("python", "-c", LIBRARY + "from cilia.commands.kubernetes.release import chart; print(chart())")
+    found = cli.run("python", "-c", LIBRARY + "from cilia.cli.commands.kubernetes.release import chart; print(chart())")
     assert found.startswith(str(cli.prefix))
     assert Path(found.strip(), "Chart.yaml").is_file()
 
@@ -111,7 +111,7 @@ def test_full_package_takes_precedence_over_cli_only_package_until_uninstalled(p
     command = ("cleanup", "--config", "missing.toml")
     assert "no such file" in both.attempt("cilia", *command).stderr
     both.run("pip", "uninstall", "-y", "cilia-cli")
-    assert "no such file" in both.attempt("python", "-m", "cilia.commands.cli", *command).stderr
+    assert "no such file" in both.attempt("python", "-m", "cilia.cli.commands.cli", *command).stderr
     both.run("pip", "install", packages.cli)
     both.run("pip", "uninstall", "-y", "cilia")
     assert "needs the full package" in both.attempt("python", "-m", "cilia_cli", *command).stderr

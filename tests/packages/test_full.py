@@ -15,7 +15,7 @@ from tools.tree import ROOT
 pytestmark = pytest.mark.timeout(900)
 
 LOADED_LIBBPF = """
-import cilia.datapath.descriptor
+import cilia.kernel.datapath.descriptor
 print(next(line.split()[-1] for line in open("/proc/self/maps") if "/libbpf" in line))
 """
 
@@ -67,7 +67,7 @@ def test_every_component_starts_and_prints_its_help(installed):
 
 
 def test_installed_cni_plugin_is_executable(installed):
-    (plugin,) = installed.prefix.glob("lib/*/site-packages/cilia/cni/cilia-cni")
+    (plugin,) = installed.prefix.glob("lib/*/site-packages/cilia/kernel/cni/cilia-cni")
     assert b"supportedVersions" in subprocess.check_output(plugin, env={"CNI_COMMAND": "VERSION"}, input=b"{}")
 
 
@@ -77,7 +77,7 @@ def test_only_wheel_installation_uses_bundled_libbpf(installed, source):
 
 
 def test_missing_shared_library_gives_one_line_error_naming_it(installed):
-    (binding,) = installed.prefix.glob("lib/*/site-packages/cilia/datapath/_libbpf.abi3.so")
+    (binding,) = installed.prefix.glob("lib/*/site-packages/cilia/kernel/datapath/_libbpf.abi3.so")
     original = binding.read_bytes()
     subprocess.run((Path(sys.executable).with_name("patchelf"), "--add-needed", "libbpf.so.99", binding), check=True)
     done = installed.attempt("cilia-agent", "--help")

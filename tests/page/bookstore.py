@@ -11,7 +11,7 @@ import dns.message
 import dns.rcode
 import dns.rrset
 
-from cilia.localcluster.pod import Pod
+from cilia.cli.localcluster.pod import Pod
 from laboratory.cluster import LocalCluster
 from laboratory.policies import Policies
 from laboratory.wait import PATIENCE_SECONDS

@@ -7,7 +7,7 @@ from collections.abc import Iterator
 import pytest
 from playwright.sync_api import Browser, Locator, Page, expect
 
-from cilia.localcluster.cluster import LocalCluster
+from cilia.cli.localcluster.cluster import LocalCluster
 from laboratory.page.browser import forward_page, open_browser
 from laboratory.page.scenes import build_shop, observed_cluster, traffic
 from laboratory.programs.envoy import envoy_path

@@ -7,7 +7,7 @@ from typing import Final, Literal
 
 from playwright.sync_api import Browser, Page, ViewportSize
 
-from cilia.files.resources import EXAMPLES
+from cilia.runtime.files.resources import EXAMPLES
 from laboratory.page.browser import forward_page, open_browser, with_query
 from laboratory.page.scenes import build_company, build_shop, observed_cluster, traffic
 from laboratory.programs.envoy import envoy_path

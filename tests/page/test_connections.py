@@ -6,8 +6,8 @@ import socket
 import pytest
 from playwright.sync_api import Locator, Page, expect
 
-from cilia.localcluster.cluster import LocalCluster
-from cilia.localcluster.pod import Pod
+from cilia.cli.localcluster.cluster import LocalCluster
+from cilia.cli.localcluster.pod import Pod
 from laboratory.page.browser import with_query
 from laboratory.page.scenes import CLUSTER_IPS
 from laboratory.policies import Policies

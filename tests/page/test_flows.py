@@ -4,9 +4,9 @@ import re
 
 from playwright.sync_api import Page, expect
 
+from cilia.cli.localcluster.cluster import LocalCluster
+from cilia.cli.localcluster.demo.shop import ALLOWED, REQUESTS
 from cilia.contracts.names import workload_name
-from cilia.localcluster.cluster import LocalCluster
-from cilia.localcluster.demo.shop import ALLOWED, REQUESTS
 from laboratory.page.browser import with_query
 from laboratory.policies import Policies
 from tests.page.conftest import button

@@ -4,7 +4,7 @@ import re
 
 from playwright.sync_api import Page, expect
 
-from cilia.localcluster.cluster import LocalCluster
+from cilia.cli.localcluster.cluster import LocalCluster
 from laboratory.page.browser import with_query
 from laboratory.policies import Policies
 from tests.page.conftest import violations

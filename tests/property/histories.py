@@ -12,8 +12,8 @@ from collections.abc import Iterator
 from cilia.contracts.ids import Identity
 from cilia.contracts.labels import parse_labels
 from cilia.contracts.tables import PolicyEntry, PolicyKey
-from cilia.policy.engine.engine import Engine
-from cilia.policy.engine.events import (
+from cilia.model.policy.engine.engine import Engine
+from cilia.model.policy.engine.events import (
     EndpointsChanged,
     Event,
     IdentityPut,
@@ -22,8 +22,8 @@ from cilia.policy.engine.events import (
     PolicyPut,
     PolicyRemoved,
 )
-from cilia.policy.engine.options import Mode
-from cilia.policy.engine.rules import (
+from cilia.model.policy.engine.options import Mode
+from cilia.model.policy.engine.rules import (
     Block,
     NamedPort,
     Operator,
@@ -37,8 +37,8 @@ from cilia.policy.engine.rules import (
     parse_prefix,
     split_named_ports,
 )
-from cilia.policy.engine.selectors import ContainerPort
-from cilia.policy.engine.verdict import StateLookup
+from cilia.model.policy.engine.selectors import ContainerPort
+from cilia.model.policy.engine.verdict import StateLookup
 from tests.property.test_policy import NAMESPACE, OUTSIDE, PODS, PREFIXES, World
 
 HISTORY = 200

@@ -8,7 +8,7 @@ from collections.abc import Iterable
 from dataclasses import dataclass, field, replace
 from ipaddress import ip_network
 
-from cilia.policy.engine.rules import (
+from cilia.model.policy.engine.rules import (
     Block,
     NamedPort,
     Operator,

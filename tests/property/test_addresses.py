@@ -17,20 +17,20 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from cilia.bus import Bus
-from cilia.consistency import check_blocks, check_endpoints
 from cilia.contracts.ids import EndpointId, Identity, Incarnation, NodeName, Revision
 from cilia.contracts.ipam import Heartbeat, RegisterNode
 from cilia.contracts.keys import Keys
 from cilia.contracts.messages import Empty
 from cilia.contracts.subjects import Subjects
 from cilia.contracts.tables import Endpoint, Node, Pool
-from cilia.errors import NotRegistered, Refused, Unavailable
-from cilia.kvstore import Reset, Txn, put
-from cilia.replica.informer import apply_events
-from cilia.replica.unreadable import Unreadable
-from services.agent.errors import AgentError, UnknownBlock
-from services.agent.network.node.pool import SPARE_SECONDS, Addresses, AddressPool, AddressRequest
-from services.agent.network.node.registration import Registration
+from cilia.model.consistency import check_blocks, check_endpoints
+from cilia.runtime.errors import NotRegistered, Refused, Unavailable
+from cilia.store.kvstore import Reset, Txn, put
+from cilia.store.replica.informer import apply_events
+from cilia.store.replica.unreadable import Unreadable
+from services.agent.base.errors import AgentError, UnknownBlock
+from services.agent.core.node.pool import SPARE_SECONDS, Addresses, AddressPool, AddressRequest
+from services.agent.core.node.registration import Registration
 from services.identity.member import Member
 from services.ipam.cache import IpamCache
 from services.ipam.grants import BlockAllocator

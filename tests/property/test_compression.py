@@ -10,11 +10,11 @@ from hypothesis import strategies as st
 
 from cilia.contracts.ids import Identity
 from cilia.contracts.tables import PolicyEntry, PolicyKey
-from cilia.policy.engine import mapstate
-from cilia.policy.engine.mapstate import ALLOW, ANY_PEER, DENY, Entries, Match, RuleEntry, merge_rule_entries
-from cilia.policy.engine.peersets import split_by_direction
-from cilia.policy.engine.port_ranges import PORT_BITS
-from cilia.policy.engine.verdict import StateLookup
+from cilia.model.policy.engine import mapstate
+from cilia.model.policy.engine.mapstate import ALLOW, ANY_PEER, DENY, Entries, Match, RuleEntry, merge_rule_entries
+from cilia.model.policy.engine.peersets import split_by_direction
+from cilia.model.policy.engine.port_ranges import PORT_BITS
+from cilia.model.policy.engine.verdict import StateLookup
 from tests.property.examples import examples
 
 WEB, DB = Identity(256), Identity(257)

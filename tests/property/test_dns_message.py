@@ -9,8 +9,8 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from cilia.dns import message as codec
-from cilia.dns.message import MalformedMessage, Rcode, RecordType
+from cilia.model.dns import message as codec
+from cilia.model.dns.message import MalformedMessage, Rcode, RecordType
 
 DATA = {
     "A": "192.0.2.1",

@@ -9,15 +9,15 @@ from hypothesis import strategies as st
 
 from cilia.contracts.ids import EndpointId, Identity, NodeName
 from cilia.contracts.tables import EndpointKey, PolicyEntry, PolicyObject, SubjectKey
-from cilia.policy.engine.options import Mode
-from cilia.policy.language.enforcement import KEY as ENFORCEMENT
-from cilia.policy.language.enforcement import Enforcement
-from cilia.policy.stored.identity_endpoints import EndpointEvent
+from cilia.model.policy.engine.options import Mode
+from cilia.model.policy.language.enforcement import KEY as ENFORCEMENT
+from cilia.model.policy.language.enforcement import Enforcement
+from cilia.model.policy.stored.identity_endpoints import EndpointEvent
 from services.policy.resolution.dry_run import DesiredPolicies
 from services.policy.resolution.events import Event, IdentityEvent, PolicyEvent
 from services.policy.resolution.resolver import EngineResolver
 from tests.property.examples import examples
-from tests.unit.policy.service.changes_of import endpoint, identity, key, new_resolver, outside, outsiders, policy
+from tests.unit.policy.changes_of import endpoint, identity, key, new_resolver, outside, outsiders, policy
 
 APPS = ("a", "b")
 WRITTEN: list[tuple[str, PolicyObject | None]] = [

@@ -7,13 +7,13 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from cilia.contracts.ids import Identity
-from cilia.policy.engine.events import Event, PolicyPut, PolicyRemoved
-from cilia.policy.engine.verdict import StateLookup
-from cilia.policy.explain.evaluation import Evaluator
-from cilia.policy.explain.explanation import explain_side
-from cilia.policy.explain.flow_ends import end_of_identity
-from cilia.policy.explain.packet import Packet
-from cilia.policy.language.parse import parse_policies
+from cilia.model.policy.engine.events import Event, PolicyPut, PolicyRemoved
+from cilia.model.policy.engine.verdict import StateLookup
+from cilia.model.policy.explain.evaluation import Evaluator
+from cilia.model.policy.explain.explanation import explain_side
+from cilia.model.policy.explain.flow_ends import end_of_identity
+from cilia.model.policy.explain.packet import Packet
+from cilia.model.policy.language.parse import parse_policies
 from tests.property.examples import examples
 from tests.property.test_policy import NUMBERING, UNKNOWN_PODS, edges, histories, look_up, play, protocols
 

@@ -8,11 +8,11 @@ import pytest
 
 from cilia.contracts.explanations import VerdictReason
 from cilia.contracts.networks import is_network_key
-from cilia.policy.engine.explicit_denials import Destination, DestinationIndex, deciding_specs, is_denied
-from cilia.policy.engine.rules import Tier
-from cilia.policy.explain.evaluation import Evaluator
-from cilia.policy.explain.flow_ends import FlowEnd
-from cilia.policy.explain.packet import Packet
+from cilia.model.policy.engine.explicit_denials import Destination, DestinationIndex, deciding_specs, is_denied
+from cilia.model.policy.engine.rules import Tier
+from cilia.model.policy.explain.evaluation import Evaluator
+from cilia.model.policy.explain.flow_ends import FlowEnd
+from cilia.model.policy.explain.packet import Packet
 from tests.property.test_tiers import draw_cluster, parties_of
 from tests.property.tier_model import PORTS
 

@@ -10,10 +10,10 @@ from random import Random
 import msgspec
 import pytest
 
-from cilia.allocation.errors import BadObject
 from cilia.contracts.mesh import SharedBackend, Standing
 from cilia.contracts.services import BackendKey, BackendState, Service, is_whole
-from cilia.kvstore import Event
+from cilia.model.allocation.errors import BadObject
+from cilia.store.kvstore import Event
 from laboratory.balancing.manifests import Manifest
 from services.loadbalancer.tables.cache import Cache
 from tests.property.test_loadbalancer import check_same

@@ -6,9 +6,9 @@ from hypothesis import HealthCheck, given, settings
 
 from cilia.contracts.identities import Reserved
 from cilia.contracts.ids import Identity
-from cilia.policy.engine.events import Event, IdentityPut, IdentityRemoved
-from cilia.policy.engine.verdict import StateLookup
-from services.agent.security.policy.peers import distinguished_peers
+from cilia.model.policy.engine.events import Event, IdentityPut, IdentityRemoved
+from cilia.model.policy.engine.verdict import StateLookup
+from services.agent.core.policy.peers import distinguished_peers
 from tests.property.examples import examples
 from tests.property.test_policy import NUMBERING, PODS, REMOTE_PODS, UNKNOWN_PODS, histories, look_up, play
 

@@ -10,7 +10,7 @@ from cilia.contracts.identities import NODE_SCOPE
 from cilia.contracts.ids import EndpointId, Identity, NodeName, Revision
 from cilia.contracts.tables import Node, PodAddresses, PodKey, PrefixRow
 from services.agent.base.address import ip_to_int
-from services.agent.network.ipcache.desired import Ipcache
+from services.agent.core.ipcache.desired import Ipcache
 
 ME = NodeName("node1")
 NAMES = st.sampled_from([ME, NodeName("node2"), NodeName("node3")])

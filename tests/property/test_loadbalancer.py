@@ -11,11 +11,11 @@ from typing import Any
 import msgspec
 import pytest
 
-from cilia.allocation.catalog import pool_with
-from cilia.allocation.errors import BadObject
 from cilia.contracts.labels import NAMESPACE, from_canonical
 from cilia.contracts.services import is_whole
 from cilia.contracts.tables import Endpoint
+from cilia.model.allocation.catalog import pool_with
+from cilia.model.allocation.errors import BadObject
 from laboratory.balancing.manifests import Manifest
 from services.loadbalancer.tables.cache import Cache
 from tests.unit.loadbalancer.world import CHECKED, KEYS, SHARED, World, endpoint_slice, finish, pool, service

@@ -17,7 +17,7 @@ from hypothesis import strategies as st
 from cilia.contracts.mesh import Membership, Remote
 from cilia.contracts.mesh_service import Connect, Disconnect
 from cilia.contracts.tables import Pool
-from cilia.errors import BadConfig, Refused
+from cilia.runtime.errors import BadConfig, Refused
 from services.ipam.pool_store import store_pools
 from services.ipam.pools import parse_pools
 from tests.fakes.clock import in_fake_time, settle

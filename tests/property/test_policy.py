@@ -10,9 +10,9 @@ from cilia.contracts.identities import PREFIX_SCOPE, Numbering
 from cilia.contracts.ids import Identity
 from cilia.contracts.labels import CLUSTER, Labels, named_port_labels, parse_labels
 from cilia.contracts.tables import PolicyEntry, PolicyKey
-from cilia.policy.engine import peersets
-from cilia.policy.engine.engine import Engine
-from cilia.policy.engine.events import (
+from cilia.model.policy.engine import peersets
+from cilia.model.policy.engine.engine import Engine
+from cilia.model.policy.engine.events import (
     EndpointsChanged,
     Event,
     IdentityPut,
@@ -21,10 +21,10 @@ from cilia.policy.engine.events import (
     PolicyPut,
     PolicyRemoved,
 )
-from cilia.policy.engine.mapstate import Match, broader_matches
-from cilia.policy.engine.options import Mode, Options
-from cilia.policy.engine.reserved import reserved_labels
-from cilia.policy.engine.rules import (
+from cilia.model.policy.engine.mapstate import Match, broader_matches
+from cilia.model.policy.engine.options import Mode, Options
+from cilia.model.policy.engine.reserved import reserved_labels
+from cilia.model.policy.engine.rules import (
     EVERYTHING,
     NAMESPACED,
     Block,
@@ -41,8 +41,8 @@ from cilia.policy.engine.rules import (
     parse_prefix,
     split_named_ports,
 )
-from cilia.policy.engine.selectors import ContainerPort
-from cilia.policy.engine.verdict import StateLookup
+from cilia.model.policy.engine.selectors import ContainerPort
+from cilia.model.policy.engine.verdict import StateLookup
 from tests.property.examples import examples
 from tests.property.policy_model import GATEWAY, Model, Workload
 

@@ -11,16 +11,16 @@ from cilia.contracts.identities import PREFIX_SCOPE, Reserved
 from cilia.contracts.ids import Identity
 from cilia.contracts.labels import NAMESPACE
 from cilia.contracts.tables import BY_NAME, EVERY_POD, FIRST_PEER_SET
-from cilia.dns.patterns import matches
-from cilia.policy.engine.engine import Engine
-from cilia.policy.engine.events import IdentityPut, ModeSet, PolicyPut
-from cilia.policy.engine.options import Mode, Options
-from cilia.policy.engine.reserved import labels_of_prefix
-from cilia.policy.engine.rules import parse_prefix
-from cilia.policy.engine.verdict import StateLookup
+from cilia.model.dns.patterns import matches
+from cilia.model.policy.engine.engine import Engine
+from cilia.model.policy.engine.events import IdentityPut, ModeSet, PolicyPut
+from cilia.model.policy.engine.options import Mode, Options
+from cilia.model.policy.engine.reserved import labels_of_prefix
+from cilia.model.policy.engine.rules import parse_prefix
+from cilia.model.policy.engine.verdict import StateLookup
 from tests.property.examples import examples
-from tests.unit.policy.mesh import B_JOB, B_WEB, DB, PODS, WEB, A, Json, all_of, app
-from tests.unit.policy.names import listed, policy
+from tests.unit.model.policy.mesh import B_JOB, B_WEB, DB, PODS, WEB, A, Json, all_of, app
+from tests.unit.model.policy.names import listed, policy
 
 WORLD, HOST, NETWORK = Identity(Reserved.WORLD_IPV4), Identity(Reserved.HOST), Identity(PREFIX_SCOPE + 1)
 EVERYBODY = {WEB, DB, B_WEB, B_JOB, WORLD, HOST, NETWORK}

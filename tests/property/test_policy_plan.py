@@ -9,7 +9,7 @@ from hypothesis import strategies as st
 
 from cilia.contracts.ids import Identity
 from cilia.contracts.tables import EVERY_POD, PolicyEntry, PolicyKey
-from services.agent.security.policy.instructions import (
+from services.agent.core.policy.instructions import (
     UNREALISED,
     RealisedPolicy,
     Version,
@@ -17,9 +17,9 @@ from services.agent.security.policy.instructions import (
     no_wildcard_directions,
     shapes_of,
 )
-from services.agent.security.policy.plan import Plan, SlotChange, can_update_in_place, plan, plan_release
+from services.agent.core.policy.plan import Plan, SlotChange, can_update_in_place, plan, plan_release
 from tests.property.examples import examples
-from tests.unit.agent.security.policy.policy_model import Kernel, Packet
+from tests.unit.agent.core.policy.policy_model import Kernel, Packet
 
 SET = 1 << 31 | 1
 PEERS = (300, 301)

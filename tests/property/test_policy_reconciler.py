@@ -9,9 +9,9 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from cilia.contracts.ids import Identity
+from tests.unit.agent.core.policy.fake_maps import FakePolicyMaps
+from tests.unit.agent.core.policy.test_reconciler import ALLOW, DB, DENY, OTHER, WEB, Agent, Entries, left, port
 from tests.unit.agent.loops import running, until
-from tests.unit.agent.security.policy.fake_maps import FakePolicyMaps
-from tests.unit.agent.security.policy.test_reconciler import ALLOW, DB, DENY, OTHER, WEB, Agent, Entries, left, port
 from tests.unit.agent.tables import turns
 
 IDENTITIES = {"web": WEB, "db": DB, "other": OTHER}

@@ -8,7 +8,7 @@ from dataclasses import dataclass
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from tests.unit.reconcile.kernel import Bench
+from tests.unit.agent.base.reconcile.kernel import Bench
 
 KEYS = tuple("abcde")
 Step = tuple[str, ...]

@@ -12,11 +12,11 @@ import yaml
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from cilia.balancing.parse import parse_objects
 from cilia.contracts.service_objects import PoolSpec, ServiceObject, ServiceSpec
-from cilia.policy.errors import BadPolicy
+from cilia.manifests.errors import BadPolicy
+from cilia.model.balancing.parse import parse_objects
 from tests.property.examples import examples
-from tests.unit.balancing.texts import REFERENCE
+from tests.unit.model.balancing.texts import REFERENCE
 
 WHOLE = [json.dumps(yaml.safe_load(text)) for text in REFERENCE]
 

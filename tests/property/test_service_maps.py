@@ -13,8 +13,8 @@ from hypothesis import strategies as st
 from cilia.abi import maps, structs
 from cilia.contracts.services import Algorithm, Backend, BackendState, Balancing, ServicePort
 from laboratory.service_maps import service_view, set_services
-from services.agent.lb.balancer.directory import ServiceView
-from tests.unit.agent.lb.balancer.rig import Rig
+from services.agent.core.balancer.directory import ServiceView
+from tests.unit.agent.core.balancer.rig import Rig
 
 NAMES = ("a/a", "a/b", "a/c")
 

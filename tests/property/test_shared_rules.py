@@ -11,10 +11,10 @@ from cilia.contracts.ids import Identity
 from cilia.contracts.labels import NAMESPACE, parse_labels, workload
 from cilia.contracts.layer7 import Layer7Rule
 from cilia.contracts.networks import ISOLATION, NETWORK_PREFIX, Isolation
-from cilia.policy.engine import peer_classes, selector_index, shared_specs
-from cilia.policy.engine.engine import Engine
-from cilia.policy.engine.events import EndpointsChanged, Event, IdentityPut, PolicyPut
-from cilia.policy.engine.rules import (
+from cilia.model.policy.engine import peer_classes, selector_index, shared_specs
+from cilia.model.policy.engine.engine import Engine
+from cilia.model.policy.engine.events import EndpointsChanged, Event, IdentityPut, PolicyPut
+from cilia.model.policy.engine.rules import (
     EVERYTHING,
     Authentication,
     NamedPort,
@@ -27,10 +27,10 @@ from cilia.policy.engine.rules import (
     Spec,
     split_named_ports,
 )
-from cilia.policy.engine.selectors import ContainerPort
+from cilia.model.policy.engine.selectors import ContainerPort
 from tests.property import test_policy as base
 from tests.property.examples import examples
-from tests.unit.policy.forms import BothForms, published
+from tests.unit.model.policy.forms import BothForms, published
 
 HTTP = frozenset({ContainerPort("http", 6, 80)})
 POPULATION: list[Event] = [

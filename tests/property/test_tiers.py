@@ -6,14 +6,21 @@ from random import Random
 import pytest
 from msgspec.structs import replace
 
-from cilia.policy.engine.events import EndpointsChanged, IdentityPut, ModeSet, PolicyPut, PolicyRemoved, ServiceChanged
-from cilia.policy.engine.verdict import StateLookup
-from cilia.policy.simulate.cluster import build_cluster
+from cilia.model.policy.engine.events import (
+    EndpointsChanged,
+    IdentityPut,
+    ModeSet,
+    PolicyPut,
+    PolicyRemoved,
+    ServiceChanged,
+)
+from cilia.model.policy.engine.verdict import StateLookup
+from cilia.model.policy.simulate.cluster import build_cluster
 from laboratory.cluster_policies import KIND
 from tests.bpf.agreement.draw import NAMESPACES, OUTSIDERS
 from tests.bpf.agreement.features import ZONE, draw_mixture
 from tests.property.tier_model import PORTS, Flow, Party, add_tiers
-from tests.unit.policy.forms import BothForms, published
+from tests.unit.model.policy.forms import BothForms, published
 
 
 def draw_cluster(pick):

@@ -9,12 +9,12 @@ from ipaddress import ip_address, ip_network
 
 from msgspec.structs import replace
 
-from cilia.dns.patterns import matches
-from cilia.policy.engine.options import Mode
-from cilia.policy.engine.rules import Clusters, NamedPort
-from cilia.policy.engine.selectors import Peer, selects
-from cilia.policy.engine.unknown_pods import presume_denial
-from cilia.policy.language.enforcement import AUDIT
+from cilia.model.dns.patterns import matches
+from cilia.model.policy.engine.options import Mode
+from cilia.model.policy.engine.rules import Clusters, NamedPort
+from cilia.model.policy.engine.selectors import Peer, selects
+from cilia.model.policy.engine.unknown_pods import presume_denial
+from cilia.model.policy.language.enforcement import AUDIT
 from laboratory.cluster_policies import ALL_PODS, cluster_policy
 
 PROTOCOLS = {"tcp": 6, "udp": 17, "sctp": 132}

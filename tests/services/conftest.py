@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from cilia.bus import BusConfig, connect_bus
-from cilia.kvstore import EtcdConfig, connect_kvstore
+from cilia.store.kvstore import EtcdConfig, connect_kvstore
 from laboratory.programs.servers import Server, start_etcd, start_nats
 from laboratory.programs.services import Harness
 

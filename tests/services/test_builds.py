@@ -2,12 +2,12 @@
 real NATS.
 """
 
+from cilia.bus.rpc.reports import BUILD
+from cilia.cli.commands.admin.running_builds import request_builds
 from cilia.client.session import Session
-from cilia.commands.admin.running_builds import request_builds
 from cilia.contracts.builds import Build, BuildGroup
 from cilia.contracts.ipam import Heartbeat
 from cilia.contracts.messages import Empty
-from cilia.rpc.reports import BUILD
 from laboratory.programs.services import Harness
 from laboratory.requests import ask, register
 

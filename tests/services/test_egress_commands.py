@@ -10,10 +10,11 @@ from unittest.mock import AsyncMock
 
 import pytest
 
+from cilia.bus.rpc.calls import serve_node
+from cilia.cli.commands.sysdump.collection import Collection
+from cilia.cli.commands.sysdump.sources import collect_cluster
 from cilia.client.session import Session
 from cilia.client.verdicts.frontends import explain_in_cluster
-from cilia.commands.sysdump.collection import Collection
-from cilia.commands.sysdump.sources import collect_cluster
 from cilia.contracts.agent import AGENT_ENDPOINT_LIST, LocalEndpoints
 from cilia.contracts.egress import AGENT_EGRESS, EGRESS, AskEgress, EgressStatus, ServedGroup, UsedGroup
 from cilia.contracts.explanations import EgressPath, Explained, ExplainFlow, PeerSelector
@@ -24,12 +25,11 @@ from cilia.contracts.ids import Identity, NodeName
 from cilia.contracts.loadbalancer import ApplyServices, ServicesChanged
 from cilia.contracts.messages import Empty
 from cilia.contracts.tables import Endpoint
-from cilia.relay.live import in_background
-from cilia.rpc.calls import serve_node
+from cilia.flows.relay.live import in_background
 from laboratory import command_line
 from laboratory.programs.services import Harness
 from laboratory.requests import address_of, ask, register
-from tests.unit.commands.test_egress import ADDRESS, PARTNER, POD, policy
+from tests.unit.cli.commands.test_egress import ADDRESS, PARTNER, POD, policy
 
 
 @dataclass

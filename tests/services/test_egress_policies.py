@@ -8,6 +8,7 @@ from unittest.mock import AsyncMock
 import pytest
 from msgspec.json import encode
 
+from cilia.bus.rpc.calls import serve_node
 from cilia.contracts.egress import PortExhaustion, ServedGroup
 from cilia.contracts.keys import Keys
 from cilia.contracts.loadbalancer import ApplyServices, DeleteServices, ServicesChanged
@@ -16,16 +17,15 @@ from cilia.contracts.realisation import Realised, WaitRealised
 from cilia.contracts.recovery import APPLIED_EGRESS
 from cilia.contracts.replicas import ReplicaStatus
 from cilia.contracts.tables import Node
-from cilia.errors import Refused
-from cilia.replica.marks import Marks
-from cilia.rpc.calls import serve_node
+from cilia.runtime.errors import Refused
+from cilia.store.replica.marks import Marks
 from laboratory.command_line import cilia
 from laboratory.requests import ask
 from laboratory.wait import wait_until, wait_while
-from services.agent.egress.policies import EgressPolicies
+from services.agent.features.egress.policies import EgressPolicies
 from services.loadbalancer import egress_checks
 from tests.fakes.clock import end
-from tests.unit.egress.objects import KIND, manifest
+from tests.unit.model.egress.objects import KIND, manifest
 
 KEY = f"{KIND}//partner"
 

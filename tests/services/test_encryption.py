@@ -16,7 +16,7 @@ from cilia.contracts.mesh import REMOTE_NODES, Remote, remote_node
 from cilia.contracts.mesh_service import Connect, MeshReport
 from cilia.contracts.messages import Empty
 from cilia.contracts.tables import NODES, ONE_SHARD
-from cilia.errors import Refused
+from cilia.runtime.errors import Refused
 from cilia.table.subscriber import TableSubscriber
 from laboratory.programs.services import Harness
 from laboratory.requests import ask, register

@@ -3,8 +3,8 @@
 import json
 
 from tests.services.test_object_commands import cilia as cilia
-from tests.unit.commands.test_foreign_gateways import FOREIGN, listed
-from tests.unit.gateway.world import gateway, route, service
+from tests.unit.cli.commands.test_foreign_gateways import FOREIGN, listed
+from tests.unit.model.gateway.world import gateway, route, service
 
 
 async def test_only_objects_that_lead_to_a_gateway_of_cilia_are_stored_and_deleted(cilia):

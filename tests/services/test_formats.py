@@ -2,9 +2,9 @@
 
 import pytest
 
+from cilia.cli.localcluster.processes import SERVICES
 from cilia.contracts.keys import Keys
-from cilia.files.formats import FORMAT_VERSION, UnsupportedFormat
-from cilia.localcluster.processes import SERVICES
+from cilia.runtime.files.formats import FORMAT_VERSION, UnsupportedFormat
 from laboratory.programs.services import Harness
 from laboratory.wait import wait_until
 

@@ -19,8 +19,8 @@ from cilia.contracts.keys import Keys
 from cilia.contracts.messages import Empty, ProblemCode, Revised
 from cilia.contracts.policies import ApplyPolicies, PoliciesChanged
 from cilia.contracts.tables import NODES, ONE_SHARD
-from cilia.errors import Refused
-from cilia.kvstore import EtcdConfig, OutOfSpace, connect_kvstore
+from cilia.runtime.errors import Refused
+from cilia.store.kvstore import EtcdConfig, OutOfSpace, connect_kvstore
 from cilia.table.subscriber import TableSubscriber
 from laboratory.programs.servers import start_etcd, start_nats
 from laboratory.programs.services import Harness

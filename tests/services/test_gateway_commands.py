@@ -4,9 +4,9 @@ import json
 
 import msgspec
 
+from cilia.cli.commands.sysdump.collection import Collection
+from cilia.cli.commands.sysdump.gateways import collect_gateways
 from cilia.client.session import Session
-from cilia.commands.sysdump.collection import Collection
-from cilia.commands.sysdump.gateways import collect_gateways
 from cilia.contracts.gateway_labels import replica_labels
 from cilia.contracts.keys import Keys
 from cilia.contracts.labels import canonical

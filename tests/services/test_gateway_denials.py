@@ -6,6 +6,7 @@ import json
 import msgspec
 import pytest
 
+from cilia.bus.rpc.calls import serve_node
 from cilia.contracts.gateway_denials import (
     AGENT_DENIALS_WAIT,
     POLICY_GATEWAY_DENIALS,
@@ -19,8 +20,7 @@ from cilia.contracts.labels import canonical
 from cilia.contracts.policies import POLICY_APPLY, ApplyPolicies
 from cilia.contracts.realisation import POLICY_KNOWN, WaitKnown
 from cilia.contracts.tables import Endpoint, Node
-from cilia.errors import Refused
-from cilia.rpc.calls import serve_node
+from cilia.runtime.errors import Refused
 from laboratory.wait import PATIENCE_SECONDS, wait_until
 from tests.fakes.clock import end
 from tests.services.test_object_commands import cilia as cilia

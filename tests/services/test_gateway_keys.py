@@ -4,6 +4,7 @@ import asyncio
 import json
 from functools import partial
 
+from cilia.bus.rpc.calls import serve_node
 from cilia.client.session import Session
 from cilia.contracts.agent import AGENT_SECRETS_WAIT
 from cilia.contracts.gateway_labels import replica_labels
@@ -13,7 +14,6 @@ from cilia.contracts.messages import Empty
 from cilia.contracts.principals import ELECTED, SERVICES
 from cilia.contracts.replicas import ReplicaStatus
 from cilia.contracts.secrets import POLICY_SECRET_FETCH, POLICY_SECRET_LIST, FetchSecrets, ListSecrets
-from cilia.rpc.calls import serve_node
 from laboratory.certificates import secret_manifest, self_signed
 from laboratory.requests import ask, publish, register
 from laboratory.wait import wait_until

@@ -11,6 +11,7 @@ import pytest
 from msgspec.structs import replace
 from nats.aio.msg import Msg
 
+from cilia.bus.rpc.calls import serve_node
 from cilia.client.session import Session
 from cilia.contracts import host_policy as hosts
 from cilia.contracts.flows import DistinctFlow, FlowPeer, PolicyVerdict, RecordFlows, ShadowVerdicts
@@ -19,12 +20,11 @@ from cilia.contracts.identities import Reserved
 from cilia.contracts.ids import Identity, NodeName
 from cilia.contracts.loadbalancer import GetObjects, ObjectsGot
 from cilia.contracts.messages import Empty
-from cilia.relay.live import in_background
-from cilia.rpc.calls import serve_node
+from cilia.flows.relay.live import in_background
 from laboratory import command_line
 from laboratory.programs.services import Harness
 from laboratory.requests import address_of, ask, publish, register
-from tests.unit.policy.host_rules import host_policy, on_port
+from tests.unit.model.policy.host_rules import host_policy, on_port
 
 N1, ADDRESS, ADMIN = NodeName("n1"), "192.168.0.1", "192.0.2.7"
 ON_N1 = {"kubernetes.io/hostname": "n1"}

@@ -12,9 +12,9 @@ from cilia.contracts.keys import Keys
 from cilia.contracts.policies import POLICY_APPLY, POLICY_DELETE, ApplyPolicies, DeletePolicies
 from cilia.contracts.realisation import POLICY_WAIT, Realised, WaitRealised
 from cilia.contracts.tables import PolicyObject
-from cilia.errors import Refused
-from cilia.policy.language.parse import parse_policies
-from cilia.policy.stored.host_versions import read_version
+from cilia.model.policy.language.parse import parse_policies
+from cilia.model.policy.stored.host_versions import read_version
+from cilia.runtime.errors import Refused
 from cilia.table.subscriber import TableSubscriber
 from laboratory.programs.services import Harness
 from laboratory.requests import ask, register

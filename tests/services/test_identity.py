@@ -7,7 +7,7 @@ from cilia.contracts.identity_service import ReleaseIdentity, WithdrawEndpoint
 from cilia.contracts.ids import EndpointId, Identity, NodeName
 from cilia.contracts.ipam import UnregisterNode
 from cilia.contracts.messages import Revised
-from cilia.errors import BadConfig, Refused
+from cilia.runtime.errors import BadConfig, Refused
 from laboratory.programs.services import Harness
 from laboratory.requests import allocate, ask, publish, register
 

@@ -22,7 +22,7 @@ from cilia.contracts.ipam import (
 from cilia.contracts.keys import Keys
 from cilia.contracts.messages import Empty, Revised
 from cilia.contracts.tables import Endpoint
-from cilia.errors import BadConfig, Refused
+from cilia.runtime.errors import BadConfig, Refused
 from laboratory.programs.services import Harness
 from laboratory.requests import ask, publish, register
 

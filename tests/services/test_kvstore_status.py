@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from cilia.bus import BusConfig, connect_bus
-from cilia.kvstore import EtcdConfig, OutOfSpace, connect_kvstore
+from cilia.store.kvstore import EtcdConfig, OutOfSpace, connect_kvstore
 from laboratory.command_line import cilia
 from laboratory.programs.servers import Server, free_port, start_nats
 from laboratory.programs.services import Harness

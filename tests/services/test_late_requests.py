@@ -11,6 +11,7 @@ from contextlib import contextmanager
 import msgspec
 import pytest
 
+from cilia.bus.rpc.calls import serve
 from cilia.contracts.identity_service import AllocatePrefixes, Published, PublishEndpoint
 from cilia.contracts.ids import EndpointId, Incarnation, NodeName, Revision
 from cilia.contracts.ids import Identity as Number
@@ -18,8 +19,7 @@ from cilia.contracts.keys import Keys
 from cilia.contracts.messages import Revised
 from cilia.contracts.policies import ApplyPolicies, PoliciesChanged
 from cilia.contracts.tables import Endpoint, PolicyObject
-from cilia.errors import Unavailable
-from cilia.rpc.calls import serve
+from cilia.runtime.errors import Unavailable
 from laboratory.programs.services import Harness
 from laboratory.requests import address_of, ask, publish, register
 

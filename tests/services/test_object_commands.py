@@ -15,7 +15,7 @@ from laboratory import command_line
 from laboratory.programs.services import Harness
 from laboratory.requests import ask
 from laboratory.wait import wait_until
-from tests.unit.commands.test_objects import KEYS, MIXED
+from tests.unit.cli.commands.test_objects import KEYS, MIXED
 
 Cilia = Callable[..., Awaitable[str]]
 

@@ -21,9 +21,11 @@ import msgspec
 import pytest
 from nats.aio.msg import Msg
 
-from cilia import docker
 from cilia.bus import Bus, connect_bus
-from cilia.commands.admin.pki_servers import compare_certificates
+from cilia.bus.rpc.calls import Calls, serve_node
+from cilia.bus.rpc.fanout import Fanout, query_nodes
+from cilia.cli.commands.admin.pki_servers import compare_certificates
+from cilia.cli.localcluster.credentials import make_credentials
 from cilia.contracts.agent import AGENT_ENDPOINT_DELETE, AGENT_STATUS
 from cilia.contracts.distribution import SnapshotRequest
 from cilia.contracts.flows import FlowPage, ListFlows, RecordFlows
@@ -60,14 +62,11 @@ from cilia.contracts.tables import (
     STALE_NODES,
     Endpoint,
 )
-from cilia.errors import NoResponders, Refused, Unavailable
-from cilia.kvstore import Record, connect_kvstore
-from cilia.kvstore.users import enforce_permissions
-from cilia.localcluster.credentials import make_credentials
-from cilia.pki.directory import NATS_CONFIG, PkiDirectory
-from cilia.relay.live import in_background
-from cilia.rpc.calls import Calls, serve_node
-from cilia.rpc.fanout import Fanout, query_nodes
+from cilia.flows.relay.live import in_background
+from cilia.runtime.errors import NoResponders, Refused, Unavailable
+from cilia.runtime.pki.directory import NATS_CONFIG, PkiDirectory
+from cilia.store.kvstore import Record, connect_kvstore
+from cilia.store.kvstore.users import enforce_permissions
 from cilia.table.subscriber import ALL, TableSubscriber
 from cilia.table.wire import encode
 from laboratory.balancing import manifests
@@ -76,6 +75,7 @@ from laboratory.programs.secured import as_client_of, as_client_of_etcd, start_s
 from laboratory.programs.servers import free_port
 from laboratory.programs.services import Harness
 from laboratory.requests import address_of, ask, register
+from services import docker
 
 N1, N2 = NodeName("n1"), NodeName("n2")
 LABELS = ("app=web", f"{NAMESPACE}=default")

@@ -15,8 +15,8 @@ from cilia.contracts.keys import Keys
 from cilia.contracts.labels import canonical, node, workload
 from cilia.contracts.policies import ApplyPolicies, PoliciesChanged
 from cilia.contracts.tables import Endpoint, Node
-from cilia.errors import Refused
-from cilia.kvstore import EtcdConfig
+from cilia.runtime.errors import Refused
+from cilia.store.kvstore import EtcdConfig
 from laboratory.programs.services import Harness
 from laboratory.requests import ask
 from services.policy.__main__ import run

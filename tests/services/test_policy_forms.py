@@ -2,15 +2,15 @@
 
 import asyncio
 
+from cilia.bus.rpc.calls import serve_alone
 from cilia.client.session import Session
 from cilia.contracts.keys import Keys
 from cilia.contracts.messages import Empty
 from cilia.contracts.replicas import REPLICA_STATUS, ReplicaStatus
 from cilia.contracts.tables import RESOLVED
-from cilia.rpc.calls import serve_alone
 from cilia.table.subscriber import TableSubscriber
-from services.agent.network.node.cuts import SHARED
-from services.agent.network.node.resolved import ResolvedPolicy
+from services.agent.core.node.cuts import SHARED
+from services.agent.core.node.resolved import ResolvedPolicy
 from services.policy.resolution import form
 from tests.unit.agent.loops import running
 

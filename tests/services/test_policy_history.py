@@ -15,15 +15,15 @@ from cilia.contracts.ids import Revision
 from cilia.contracts.keys import Keys
 from cilia.contracts.policies import ApplyPolicies, DeletePolicies, PoliciesChanged
 from cilia.contracts.tables import PolicyObject
-from cilia.errors import Refused
-from cilia.kvstore import Etcd, EtcdConfig, connect_kvstore
-from cilia.replica.history import History
+from cilia.runtime.errors import Refused
+from cilia.store.kvstore import Etcd, EtcdConfig, connect_kvstore
+from cilia.store.replica.history import History
 from laboratory.programs.servers import start_etcd
 from laboratory.programs.services import Harness
 from laboratory.requests import ask
 from services.policy.resolution.stored import StoredPolicy
 from tests.services.test_policy_explain import POLICY, place, policy_service
-from tests.unit.policy.service.stores import store_in
+from tests.unit.policy.stores import store_in
 
 KEYS = Keys("test")
 NAMES = ("a", "b", "c", "d")

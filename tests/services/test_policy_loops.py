@@ -11,6 +11,7 @@ from contextlib import asynccontextmanager
 import msgspec
 
 from cilia.bus import Bus, BusConfig
+from cilia.bus.rpc.calls import Calls, serve_node
 from cilia.contracts.agent import AwaitPolicy
 from cilia.contracts.explanations import Explained, ExplainFlow
 from cilia.contracts.ids import EndpointId, Identity, NodeName, Revision
@@ -19,13 +20,12 @@ from cilia.contracts.messages import Empty, Problem, ProblemCode
 from cilia.contracts.policies import ApplyPolicies, DeletePolicies, PoliciesChanged
 from cilia.contracts.realisation import Acknowledgement, Realised, WaitRealised
 from cilia.contracts.tables import Endpoint, Node, PolicyEntry, PolicyKey, PolicyObject, SubjectKey
-from cilia.errors import Refused
-from cilia.kvstore import EtcdConfig
-from cilia.policy.engine.engine import Engine
-from cilia.policy.engine.names import NameLists
-from cilia.policy.stored.directory import RemoteRows
-from cilia.process.lifecycle import supervise
-from cilia.rpc.calls import Calls, serve_node
+from cilia.model.policy.engine.engine import Engine
+from cilia.model.policy.engine.names import NameLists
+from cilia.model.policy.stored.directory import RemoteRows
+from cilia.runtime.errors import Refused
+from cilia.runtime.process.lifecycle import supervise
+from cilia.store.kvstore import EtcdConfig
 from laboratory.programs.services import Harness
 from laboratory.requests import ask
 from services.policy.changes.reading import ParsedPolicies

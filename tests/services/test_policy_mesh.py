@@ -12,13 +12,13 @@ from cilia.contracts.mesh import Membership, Remote
 from cilia.contracts.policies import ApplyPolicies, PoliciesChanged
 from cilia.contracts.realisation import Realised, WaitRealised
 from cilia.contracts.tables import Endpoint, Node
-from cilia.errors import Refused
+from cilia.runtime.errors import Refused
 from laboratory.cluster_policies import cluster_policy, egress
 from laboratory.programs.services import Harness
 from laboratory.requests import ask, register
 from laboratory.wait import wait_until
 from tests.services.test_policy_explain import explain, place, policy_service
-from tests.unit.policy.mesh import B_WEB, OF_B, PODS, B, all_of, app, document, rule
+from tests.unit.model.policy.mesh import B_WEB, OF_B, PODS, B, all_of, app, document, rule
 
 
 async def import_b(stage: Harness) -> None:

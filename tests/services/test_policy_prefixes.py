@@ -13,7 +13,7 @@ from cilia.contracts.identities import PREFIX_SCOPE
 from cilia.contracts.ids import Identity, NodeName
 from cilia.contracts.policies import ApplyPolicies, PoliciesChanged
 from cilia.contracts.realisation import Acknowledgement, Realised, WaitRealised
-from cilia.errors import Refused
+from cilia.runtime.errors import Refused
 from laboratory.programs.servers import free_port
 from laboratory.programs.services import Harness
 from laboratory.requests import ask, publish, register

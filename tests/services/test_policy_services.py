@@ -9,7 +9,7 @@ from cilia.contracts.service_parts import ListServiceParts, ServiceParts
 from laboratory.programs.services import Harness
 from laboratory.requests import ask
 from tests.services.test_policy_prefixes import apply, prefixes_of
-from tests.unit.policy.services import (
+from tests.unit.model.policy.services import (
     ANYBODY,
     KEY,
     by_name,

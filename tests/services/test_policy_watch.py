@@ -13,6 +13,7 @@ from pathlib import Path
 import msgspec
 import pytest
 
+from cilia.cli.localcluster.processes import MAX_PAYLOAD_BYTES
 from cilia.client.status.checks import check_policies
 from cilia.client.status.report import Level
 from cilia.contracts.history import HistoryQuery, PolicyHistory
@@ -21,8 +22,7 @@ from cilia.contracts.keys import Keys
 from cilia.contracts.messages import Empty
 from cilia.contracts.policies import ApplyPolicies, PoliciesChanged, PolicyFile, SyncPolicies
 from cilia.contracts.tables import PolicyObject
-from cilia.errors import Refused
-from cilia.localcluster.processes import MAX_PAYLOAD_BYTES
+from cilia.runtime.errors import Refused
 from laboratory.programs.services import Harness
 from laboratory.requests import ask
 from laboratory.wait import wait_until
@@ -61,7 +61,7 @@ async def sync(stage: Harness, **fields: object) -> PoliciesChanged:
 
 def watch(stage: Harness, directory: Path, *arguments: str) -> "subprocess.Popen[str]":
     words = ("--nats", stage.nats.url, "--cluster", stage.cluster, "policy", "watch", str(directory), *arguments)
-    command = [sys.executable, "-m", "cilia.commands.cli", *words]
+    command = [sys.executable, "-m", "cilia.cli.commands.cli", *words]
     return subprocess.Popen(command, stdout=subprocess.PIPE, stderr=subprocess.PIPE, text=True)
 
 

@@ -23,8 +23,8 @@ from cilia.contracts.flows import (
 from cilia.contracts.keys import Keys
 from cilia.contracts.messages import Empty
 from cilia.contracts.policies import ApplyPolicies, PoliciesChanged
-from cilia.errors import Unavailable
-from cilia.kvstore import EtcdConfig, connect_kvstore
+from cilia.runtime.errors import Unavailable
+from cilia.store.kvstore import EtcdConfig, connect_kvstore
 from laboratory.programs.servers import start_etcd
 from laboratory.programs.services import Harness
 from laboratory.requests import ask

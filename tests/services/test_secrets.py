@@ -23,15 +23,15 @@ from cilia.contracts.secrets import (
     SecretChanged,
     SecretsFetched,
 )
-from cilia.errors import Refused
-from cilia.kvstore import connect_kvstore
-from cilia.kvstore.errors import NotAuthorised
+from cilia.runtime.errors import Refused
+from cilia.store.kvstore import connect_kvstore
+from cilia.store.kvstore.errors import NotAuthorised
 from laboratory.certificates import secret_manifest, self_signed
 from laboratory.command_line import cilia
 from laboratory.programs.secured import as_client_of_etcd
 from laboratory.requests import ask, publish, register
 from laboratory.wait import wait_until
-from services.agent.security.proxy.secrets import SecretCache
+from services.agent.features.proxy.secrets import SecretCache
 from services.policy.secrets.store import SecretStore, StoredSecret
 from tests.fakes.clock import end
 from tests.services.test_permissions import secure as secure

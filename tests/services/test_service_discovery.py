@@ -6,13 +6,13 @@ import os
 import signal
 
 from cilia.bus import connect_bus
+from cilia.bus.rpc.calls import serve_alone
+from cilia.bus.rpc.discovery import DiscoveryResponder
+from cilia.cli.localcluster.credentials import make_credentials
 from cilia.contracts.ipam import IPAM_USAGE
 from cilia.contracts.messages import Empty
-from cilia.localcluster.credentials import make_credentials
-from cilia.pki.directory import NATS_CONFIG
-from cilia.relay.live import in_background
-from cilia.rpc.calls import serve_alone
-from cilia.rpc.discovery import DiscoveryResponder
+from cilia.flows.relay.live import in_background
+from cilia.runtime.pki.directory import NATS_CONFIG
 from laboratory.programs.secured import as_client_of, start_secure_nats
 from laboratory.wait import wait_until
 from tests.fakes.bus import Broker
@@ -55,7 +55,7 @@ async def test_discovery_distinguishes_clusters_and_lists_a_call_only_while_it_i
 async def test_discovery_follows_upgrade_and_rollback_of_nats_permissions_without_a_warning(
     tmp_path, monkeypatch, caplog
 ):
-    monkeypatch.setattr("cilia.rpc.discovery.RETRY_SECONDS", (0.05, 0.05))
+    monkeypatch.setattr("cilia.bus.rpc.discovery.RETRY_SECONDS", (0.05, 0.05))
     pki = make_credentials(tmp_path / "pki", "test", "observer.eve")
     config = pki.path / "nats" / NATS_CONFIG
     current = config.read_text()

@@ -6,9 +6,9 @@ from contextlib import asynccontextmanager, closing
 from pathlib import Path
 
 from cilia.bus import BusConfig, connect_bus
-from cilia.kvstore import EtcdConfig, connect_kvstore
-from cilia.localcluster.credentials import make_credentials
-from cilia.localcluster.forwarder import _forward_connection
+from cilia.cli.localcluster.credentials import make_credentials
+from cilia.cli.localcluster.forwarder import _forward_connection
+from cilia.store.kvstore import EtcdConfig, connect_kvstore
 from laboratory.programs.secured import start_secure_etcd, start_secure_nats
 
 

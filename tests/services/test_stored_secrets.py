@@ -3,11 +3,11 @@
 import pytest
 from msgspec.json import decode, encode
 
+from cilia.bus.rpc.calls import serve
 from cilia.contracts.keys import Keys
 from cilia.contracts.messages import Empty, OwnCertificate
 from cilia.contracts.secrets import ApplySecret, Secret, SecretChanged
-from cilia.pki.sealing import SECRETS_KEY, make_key, read_keys, seal, sealing_key_id
-from cilia.rpc.calls import serve
+from cilia.runtime.pki.sealing import SECRETS_KEY, make_key, read_keys, seal, sealing_key_id
 from laboratory.requests import ask
 from laboratory.wait import wait_until
 from services.policy.secrets.store import SecretStore, StoredSecret
@@ -22,7 +22,7 @@ NAME = KEYS.policy_secrets + SECRET.name
 
 @pytest.fixture(autouse=True)
 def frequent_checks(monkeypatch):
-    monkeypatch.setattr("cilia.replica.vault.CHECK_SECONDS", 0.1)
+    monkeypatch.setattr("cilia.store.replica.vault.CHECK_SECONDS", 0.1)
 
 
 async def stored(secure):

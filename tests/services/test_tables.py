@@ -9,7 +9,7 @@ from cilia.contracts.ids import EndpointId, NodeName
 from cilia.contracts.ipam import UnregisterNode
 from cilia.contracts.messages import Revised
 from cilia.contracts.tables import ENDPOINTS, IDENTITIES, NODES, POOLS, EndpointKey, Pool, Table
-from cilia.process.lifecycle import supervise
+from cilia.runtime.process.lifecycle import supervise
 from cilia.table.subscriber import ALL, TableSubscriber
 from laboratory.programs.services import Harness
 from laboratory.requests import ask, publish, register

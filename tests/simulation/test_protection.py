@@ -5,9 +5,9 @@ from functools import partial
 
 import pytest
 
-from cilia.commands.policy.watch import watch_directory
+from cilia.cli.commands.policy.watch import watch_directory
 from cilia.contracts.recovery import APPLIED, DIRECTORY
-from cilia.replica.barrier import Barrier
+from cilia.store.replica.barrier import Barrier
 from laboratory.simulation import directory
 from laboratory.simulation.cluster import SERVICES
 from laboratory.simulation.world.history import parse

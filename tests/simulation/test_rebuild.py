@@ -5,9 +5,9 @@ from functools import partial
 
 import pytest
 
-from cilia.datapath.errors import MapFull
+from cilia.kernel.datapath.errors import MapFull
 from laboratory.simulation.cluster import SERVICES
-from services.agent.pods.endpoint.holds import TrafficHolds
+from services.agent.core.endpoint.holds import TrafficHolds
 from services.identity import allocator
 from tests.simulation.test_protection import check
 

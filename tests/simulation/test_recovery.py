@@ -20,15 +20,15 @@ from cilia.contracts.realisation import Realised, WaitRealised
 from cilia.contracts.recovery import SkipSources
 from cilia.contracts.replicas import ReplicaStatus
 from cilia.contracts.tables import Endpoint
-from cilia.replica.config import ReplicaConfig
-from cilia.replica.marks import Step, mark_key
-from cilia.replica.witnesses import Witnesses
+from cilia.store.replica.config import ReplicaConfig
+from cilia.store.replica.marks import Step, mark_key
+from cilia.store.replica.witnesses import Witnesses
 from laboratory.simulation.cluster import BUS, CLUSTER, KVSTORE, NATS, Cluster
 from laboratory.simulation.world.acts import Acts
 from laboratory.simulation.world.model import Model
 from laboratory.simulation.world.rows import KEYS
 from tests.cluster.test_faults import WEB
-from tests.unit.egress.objects import manifest
+from tests.unit.model.egress.objects import manifest
 
 COMPONENTS = ("ipam-1", "identity-1", "policy-1", "loadbalancer-1")
 NODES = ("node1", "node2")

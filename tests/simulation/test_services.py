@@ -6,8 +6,8 @@ import pytest
 
 from laboratory.simulation.world.history import parse
 from laboratory.simulation.world.simulation import simulate
-from services.agent.lb.balancer.directory import ServiceDirectory
-from services.agent.lb.balancer.subsystem import BalancerSubsystem
+from services.agent.core.balancer.directory import ServiceDirectory
+from services.agent.core.balancer.subsystem import BalancerSubsystem
 
 BEGINNING = """
 0 pod node1 w1 a

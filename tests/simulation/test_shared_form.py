@@ -6,7 +6,7 @@ import pytest
 
 from cilia.contracts.shared_rules import SHARED_RULES
 from laboratory.simulation.cluster import SERVICES
-from services.agent.network.node.resolved import ResolvedPolicy
+from services.agent.core.node.resolved import ResolvedPolicy
 from tests.simulation.test_protection import check
 
 FAULTS = {
@@ -21,7 +21,7 @@ FAULTS = {
 def test_shared_rules_hold_and_converge_after_a_fault(monkeypatch, fault):
     module, config = SERVICES["policy"]
     monkeypatch.setitem(SERVICES, "policy", (module, partial(config, shared_form_identities=0)))
-    monkeypatch.setattr("cilia.policy.engine.shards.should_share", lambda bound: bound.is_separable)
+    monkeypatch.setattr("cilia.model.policy.engine.shards.should_share", lambda bound: bound.is_separable)
     acknowledged, condense = set(), ResolvedPolicy.condense
 
     def record(self, enforced):

@@ -7,8 +7,8 @@ from cilia.contracts.messages import Empty, Revised
 from cilia.contracts.policies import ApplyPolicies
 from cilia.contracts.recovery import SkipSources
 from cilia.contracts.saved_state import UNSAVED
-from cilia.replica.saving import SaveWaiter
-from cilia.replica.service import Replica
+from cilia.store.replica.saving import SaveWaiter
+from cilia.store.replica.service import Replica
 from laboratory.simulation.cluster import CLUSTER
 from tests.cluster.test_faults import WEB
 from tests.simulation.test_recovery import SETTLE_SECONDS, Scene, play

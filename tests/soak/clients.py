@@ -5,7 +5,7 @@ import subprocess
 from contextlib import ExitStack
 from http.client import HTTPException
 
-from cilia.net.netns import NoNetworkNamespace
+from cilia.runtime.net.netns import NoNetworkNamespace
 from laboratory.dns.servers import inside
 from laboratory.traffic.capture import MARKER
 from tests.cluster.http.web import connect

@@ -3,7 +3,7 @@
 import time
 from functools import partial
 
-from cilia.localcluster import processes
+from cilia.cli.localcluster import processes
 from laboratory.faults.etcd_backups import restore_snapshot, save_snapshot
 from tests.soak import hosts
 from tests.soak.changes import trust

@@ -10,7 +10,7 @@ from random import Random
 from threading import Event
 from typing import NamedTuple
 
-from cilia.localcluster.mesh import connect
+from cilia.cli.localcluster.mesh import connect
 from laboratory.egress.manifests import EGRESS_IPS
 from laboratory.traffic.capture import capture
 from tests.chaos.journal import Violation

@@ -6,8 +6,8 @@ The limits follow docs/internals/failures.md. Each fault chooses when the round'
 import time
 from contextlib import contextmanager
 
-from cilia.localcluster.state import load_state
-from cilia.proxy.files import proxy_directory
+from cilia.cli.localcluster.state import load_state
+from cilia.model.http.files import proxy_directory
 from laboratory.partitions import Plane, Way, cut, partition
 from tests.cluster.helper_processes import dns_supervisor, envoy_in
 from tests.soak.helpers import helpers_of, kill

@@ -7,11 +7,11 @@ import subprocess
 from collections import Counter, defaultdict
 from contextlib import suppress
 
+from cilia.cli.localcluster.procfs import resident_bytes
 from cilia.contracts.agent import MapContents, MapList, MapQuery
 from cilia.contracts.keys import Keys
 from cilia.contracts.messages import Empty
-from cilia.localcluster.procfs import resident_bytes
-from cilia.replica.history import MAX_REVISIONS
+from cilia.store.replica.history import MAX_REVISIONS
 from tests.cluster.convergence import etcdctl, is_unknown_pod
 from tests.soak.growth import Gauge, Reading, Unit
 from tests.soak.helpers import helpers_of

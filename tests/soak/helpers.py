@@ -3,10 +3,10 @@
 from contextlib import suppress
 from pathlib import Path
 
-from cilia.localcluster import processes
-from cilia.localcluster.layout import netns_path
-from cilia.localcluster.procfs import marked_pids, start_time
-from cilia.localcluster.state import StartedProcess
+from cilia.cli.localcluster import processes
+from cilia.cli.localcluster.layout import netns_path
+from cilia.cli.localcluster.procfs import marked_pids, start_time
+from cilia.cli.localcluster.state import StartedProcess
 
 
 def helpers_of(cluster, node):

@@ -2,9 +2,9 @@
 
 import shutil
 
-from cilia.localcluster.external_host import add_default_routes
-from cilia.localcluster.namespaces import delete_namespace, ip, set_sysctls
-from cilia.localcluster.underlay import plug_node
+from cilia.cli.localcluster.external_host import add_default_routes
+from cilia.cli.localcluster.namespaces import delete_namespace, ip, set_sysctls
+from cilia.cli.localcluster.underlay import plug_node
 from laboratory.faults.firewalls import UFW, USUAL, set_firewall
 from tests.soak.helpers import helpers_of, kill
 from tests.soak.manifests import PORTS

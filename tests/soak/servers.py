@@ -7,8 +7,8 @@ from contextlib import contextmanager, suppress
 from pathlib import Path
 from threading import Event, Thread
 
-from cilia.localcluster import processes
-from cilia.reach.sockets import listen
+from cilia.cli.localcluster import processes
+from cilia.kernel.reach.sockets import listen
 from laboratory.dns.servers import inside
 from laboratory.programs.nginx import nginx_command
 from laboratory.wait import block_until

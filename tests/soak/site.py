@@ -10,12 +10,12 @@ from contextlib import ExitStack, closing
 
 from msgspec.structs import replace
 
+from cilia.cli.localcluster import processes
+from cilia.cli.localcluster.external_host import create_external_host
+from cilia.cli.localcluster.namespaces import delete_namespace, ip
+from cilia.cli.localcluster.pod import create_pod
 from cilia.contracts.services import SERVICES
-from cilia.errors import Failure
-from cilia.localcluster import processes
-from cilia.localcluster.external_host import create_external_host
-from cilia.localcluster.namespaces import delete_namespace, ip
-from cilia.localcluster.pod import create_pod
+from cilia.runtime.errors import Failure
 from laboratory.balancing.control import Services, text_of
 from laboratory.bgp.fabric import Fabric
 from laboratory.cluster import LocalCluster
@@ -118,7 +118,7 @@ class Site(ExitStack):
         self.enter_context(serving(layout, self.east.external_host(), self.oracle))
         self.fabric = self.enter_context(closing(Fabric(self.east)))
         self.fabric.router.configure("remote-as external", "bfd 10 500 500", peers=self.fabric.ipv4)
-        monitor = (sys.executable, "-m", "cilia.commands.cli", "--cluster", layout.name, "monitor", "--drops")
+        monitor = (sys.executable, "-m", "cilia.cli.commands.cli", "--cluster", layout.name, "monitor", "--drops")
         processes.start(layout, "drops", layout.hub, monitor)
 
     def _start_cluster(self, name, nodes, routing, beside):

@@ -4,10 +4,10 @@ from functools import partial
 from itertools import count
 from random import Random
 
+from cilia.cli.localcluster import agent_client
+from cilia.cli.localcluster.namespaces import delete_namespace
 from cilia.contracts.agent import AGENT_ENDPOINT_DELETE, EndpointReference
-from cilia.errors import Failure
-from cilia.localcluster import agent_client
-from cilia.localcluster.namespaces import delete_namespace
+from cilia.runtime.errors import Failure
 from tests.chaos.world import Fact
 from tests.soak.clients import failure_of
 from tests.soak.parts import machine, updates

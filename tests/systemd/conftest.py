@@ -8,8 +8,8 @@ from contextlib import ExitStack
 
 import pytest
 
-from cilia.localcluster.namespaces import create_namespace, delete_namespace, ip
-from cilia.localcluster.programs import find_program
+from cilia.cli.localcluster.namespaces import create_namespace, delete_namespace, ip
+from cilia.cli.localcluster.programs import find_program
 from laboratory.programs.envoy import envoy_path
 from laboratory.programs.systemd import boot
 from laboratory.wait import block_until

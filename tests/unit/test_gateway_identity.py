@@ -9,9 +9,9 @@ from cilia.contracts.gateway_labels import GATEWAY_KEY, GATEWAY_NAME_KEY, INGRES
 from cilia.contracts.gateways import GATEWAY_ANNOTATION
 from cilia.contracts.labels import BadLabel, canonical, from_canonical, parse_labels, workload
 from cilia.contracts.tables import Endpoint
-from cilia.label_filter import read_label_filter
-from services.agent.pods.endpoint.stages import requested_labels
-from services.agent.pods.workloads.desired import labels_of, with_pod_metadata
+from cilia.model.label_filter import read_label_filter
+from services.agent.core.endpoint.stages import requested_labels
+from services.agent.features.workloads.desired import labels_of, with_pod_metadata
 from services.identity.requests import BadField, reject_spoofed_labels
 from services.kubernetes.workloads.pods import Namespace, read_pod
 from services.kubernetes.workloads.rows import Rows

@@ -11,13 +11,13 @@ import pytest
 import yaml
 
 from cilia.abi.enums import DropReason
-from cilia.balancing.parse import KINDS, parse_objects
-from cilia.commands.cli import build_parser
-from cilia.commands.grammar import reorder_arguments
+from cilia.cli.commands.cli import build_parser
+from cilia.cli.commands.grammar import reorder_arguments
+from cilia.manifests.texts import read_documents
 from cilia.migration.node_config import read_node_config
-from cilia.policy.language.parse import parse_policies
-from cilia.policy.language.texts import read_documents
-from services.agent.monitoring.flows.naming import reason_name
+from cilia.model.balancing.parse import KINDS, parse_objects
+from cilia.model.policy.language.parse import parse_policies
+from services.agent.core.flows.naming import reason_name
 from tools.papers import PAPERS
 from tools.tree import ROOT
 

@@ -4,7 +4,7 @@ import re
 
 import pytest
 
-from cilia.commands.cli import build_parser
+from cilia.cli.commands.cli import build_parser
 from tools.tree import ROOT
 
 PAGE = (ROOT / "docs/operations/running.md").read_text()

@@ -61,7 +61,7 @@ def collect_commands() -> Facts:
     """Yield the subcommands, flags and choices of each command, and the fields of its result."""
     has_schema = Path("tools/schema.py").exists()
     definitions = import_module("tools.schema").build_schema()["$defs"] if has_schema else {}
-    for name, parser in _walk("cilia", import_module("cilia.commands.cli").build_parser()):
+    for name, parser in _walk("cilia", import_module("cilia.cli.commands.cli").build_parser()):
         yield from ((f"command {name}", each) for each in _words(parser))
         owner = f"json {name.removeprefix('cilia ')}"
         if schema := definitions.get(name.replace(" ", ".")):

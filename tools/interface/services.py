@@ -36,7 +36,7 @@ def collect_services() -> Facts:
         yield from _calls(path, text)
         yield from (("calls agent", call) for call in re.findall(r'call\.call == "([\w-]+)"', text))
         yield from (("routes", f"{(one or other).upper()}:{url}") for one, other, url in _WEB_ROUTE.findall(text))
-    for proto in sorted(Path("cilia/hubble/proto").glob("*.proto")):
+    for proto in sorted(Path("cilia/flows/hubble/proto").glob("*.proto")):
         yield from ((f"grpc {proto.stem}", name) for name in re.findall(r"rpc (\w+)", proto.read_text()))
     yield from _subjects()
     yield from _metrics()

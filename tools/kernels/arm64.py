@@ -129,7 +129,7 @@ def install_project() -> Path:
     This machine's binding and CNI plugin are left out. The guest compiles its own.
     """
     tree = snapshot(HOME / "root/cilia")
-    for native in (tree / PLUGIN, *tree.glob("cilia/datapath/*.so")):
+    for native in (tree / PLUGIN, *tree.glob("cilia/kernel/datapath/*.so")):
         native.unlink(missing_ok=True)
     build_objects(tree, force=True, machine="aarch64")
     return Path("/cilia")

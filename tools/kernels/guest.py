@@ -70,7 +70,7 @@ def planned(wanted: Collection[str], *, accept: bool) -> Iterator[tuple[str, tup
 
 def attachment() -> str:
     """Return the means by which programs are attached on this kernel."""
-    from cilia.datapath.features import missing_features
+    from cilia.kernel.datapath.features import missing_features
 
     return "clsact" if any("TCX" in missing for missing in missing_features()) else "TCX"
 

@@ -9,8 +9,8 @@ import sys
 import tempfile
 from pathlib import Path
 
-from cilia.commands.trace.tracer import SYSTEM_PYTHON
-from cilia.datapath.drops.child import make_headers
+from cilia.cli.commands.trace.tracer import SYSTEM_PYTHON
+from cilia.kernel.datapath.drops.child import make_headers
 
 MEASURE = """
 import time; start = time.perf_counter()
@@ -92,7 +92,9 @@ def main() -> int:
             print(f"bcc: {feature}: {attempt(text, headers)}")
     print("bcc: TCX: no call for it (BPF.attach_* knows neither attach type 46 nor 47)")
     print(f"bcc: import: {measure(SYSTEM_PYTHON, 'import bcc')}")
-    print(f"ours: import: {measure(sys.executable, 'import cilia.datapath.objects, cilia.datapath.links')}")
+    print(
+        f"ours: import: {measure(sys.executable, 'import cilia.kernel.datapath.objects, cilia.kernel.datapath.links')}"
+    )
     return 0
 
 

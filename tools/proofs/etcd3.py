@@ -16,8 +16,8 @@ from contextlib import aclosing, asynccontextmanager
 from pathlib import Path
 from typing import Final
 
-from cilia.errors import Unavailable
-from cilia.kvstore import Etcd, EtcdConfig, connect_kvstore
+from cilia.runtime.errors import Unavailable
+from cilia.store.kvstore import Etcd, EtcdConfig, connect_kvstore
 from laboratory.programs.servers import Server, start_etcd
 
 WRITE_SECONDS: Final = 12.0
@@ -131,7 +131,7 @@ async def kill_test(python: Path, server: Server) -> int:
             await asyncio.sleep(3)  # lets the watches catch up
         watching.cancel()
         await asyncio.gather(watching, return_exceptions=True)
-    print(comparison(acknowledged, {"etcd3 0.12.0": theirs, "cilia.kvstore": ours}))
+    print(comparison(acknowledged, {"etcd3 0.12.0": theirs, "cilia.store.kvstore": ours}))
     return len(set(acknowledged) - set(ours))
 
 

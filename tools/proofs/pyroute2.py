@@ -1,9 +1,9 @@
 """Shows why the agent does not use pyroute2: it is costly to import, and does not run on uvloop.
 
 ``python -m tools.proofs.pyroute2`` compares it with the agent's own
-services.agent.datapath.netlink. Each import is measured in fresh interpreters, after the modules
-that the agent imports anyway. The last lines of output show how long netlink calls block, which is
-why they need a thread with any library.
+services.agent.base.datapath.netlink. Each import is measured in fresh interpreters, after the
+modules that the agent imports anyway. The last lines of output show how long netlink calls block,
+which is why they need a thread with any library.
 """
 
 import os
@@ -33,7 +33,7 @@ package = types.ModuleType("pyroute2")
 package.__path__ = list(importlib.util.find_spec("pyroute2").submodule_search_locations)
 sys.modules["pyroute2"] = package
 import pyroute2.iproute.linux""",
-        "services.agent.datapath.netlink": "import services.agent.datapath.netlink.queries, cilia.netlink.tc",
+        "services.agent.base.datapath.netlink": "import services.agent.base.datapath.netlink.queries, cilia.runtime.netlink.tc",
     }
 )
 CALLS: Final[Mapping[str, str]] = MappingProxyType(
@@ -57,8 +57,8 @@ uvloop.run(call())""",
 STALLS: Final = """
 import time
 from statistics import median
-from cilia.netlink.requests import delete_link, new_local_veth
-from cilia.netlink.rtnetlink import RtNetlink
+from cilia.runtime.netlink.requests import delete_link, new_local_veth
+from cilia.runtime.netlink.rtnetlink import RtNetlink
 made, removed = [], []
 with RtNetlink() as netlink:
     for _ in range(50):

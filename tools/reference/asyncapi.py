@@ -20,7 +20,7 @@ from cilia.contracts.permissions import on_the_bus
 from cilia.contracts.principals import Principal, Role
 from cilia.contracts.subjects import Subjects
 from cilia.contracts.tables import RESOLVED, Table
-from cilia.diagnostics.telemetry import TRACEPARENT
+from cilia.runtime.diagnostics.telemetry import TRACEPARENT
 from tools.reference.contracts import match_subjects, read_declarations, signer_suffix, summarize
 from tools.reference.json_schemas import Schema, Schemas, name_of, to_markdown
 from tools.tree import ROOT

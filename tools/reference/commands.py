@@ -4,8 +4,8 @@ import argparse
 from collections.abc import Iterator
 from typing import Final
 
-from cilia.commands.cli import build_parser
-from cilia.commands.parser import GLOBAL_OPTIONS
+from cilia.cli.commands.cli import build_parser
+from cilia.cli.commands.parser import GLOBAL_OPTIONS
 from tools.reference.markdown import escape, links, sentence, table
 
 _INTRODUCTION: Final = """\

@@ -5,7 +5,7 @@ from collections.abc import Iterator
 from typing import Final
 
 from cilia.abi.enums import DropReason
-from services.agent.monitoring.flows.naming import reason_name
+from services.agent.core.flows.naming import reason_name
 from tools.reference.markdown import sentence, table
 from tools.tree import ROOT
 

@@ -10,7 +10,7 @@ from typing import Any, Final, get_origin
 import msgspec
 from msgspec import inspect
 
-from cilia.configuration.descriptions import describe_choices, describe_field
+from cilia.runtime.configuration.descriptions import describe_choices, describe_field
 
 Schema = dict[str, Any]
 _SCALARS: Final[dict[type, Schema]] = {

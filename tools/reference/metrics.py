@@ -13,7 +13,7 @@ from pathlib import Path
 from pkgutil import resolve_name
 from typing import Final, NamedTuple
 
-from services.agent.monitoring.flows.metrics import METRICS as FLOW_METRICS
+from services.agent.core.flows.metrics import METRICS as FLOW_METRICS
 from tools.reference.markdown import table
 from tools.tree import ROOT
 

@@ -7,9 +7,9 @@ from typing import Final
 
 from msgspec import NODEFAULT
 
-from cilia.configuration.config import Group, groups_of, old_settings_of
-from cilia.configuration.descriptions import describe_default, describe_value
-from cilia.diagnostics.metrics_tls import MetricsTls
+from cilia.runtime.configuration.config import Group, groups_of, old_settings_of
+from cilia.runtime.configuration.descriptions import describe_default, describe_value
+from cilia.runtime.diagnostics.metrics_tls import MetricsTls
 from tools.reference.markdown import links, table
 from tools.tree import ROOT
 

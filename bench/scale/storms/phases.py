@@ -24,10 +24,10 @@ from bench.scale.storms.agent import Agent, Shared
 from bench.scale.storms.interests import ROOT, interests_of
 from bench.scale.storms.witness import Witness
 from cilia.bus.spread import ReconnectSpread
-from cilia.concurrency.cancellation import cancel_all
+from cilia.cli.localcluster import processes
 from cilia.contracts.distribution import Beacon
-from cilia.localcluster import processes
-from cilia.net.tls import Credentials
+from cilia.runtime.concurrency.cancellation import cancel_all
+from cilia.runtime.net.tls import Credentials
 from cilia.table.beacons import IDLE_BEACON_SECONDS
 
 STORM_SECONDS: Final = 60.0

@@ -13,7 +13,7 @@ from bench.scale.workload import NODE_PODS, REAL_NODES
 from cilia.contracts.agent import AGENT_STATUS, AgentState
 from cilia.contracts.ids import NodeName
 from cilia.contracts.messages import Empty
-from cilia.errors import Failure
+from cilia.runtime.errors import Failure
 
 PAUSE_SECONDS: Final = 1.0
 

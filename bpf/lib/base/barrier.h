@@ -13,7 +13,7 @@
  *   result not used    STADD etc.         LDXR, STXR           no
  *
  * Only a build for x86-64 leaves the barriers out, and the loader refuses that build on any other
- * processor (cilia/datapath/objects.py). */
+ * processor (cilia/kernel/datapath/objects.py). */
 #pragma once
 
 #include <linux/types.h>

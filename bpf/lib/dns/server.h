@@ -20,7 +20,7 @@
 #include "lib/scratch/dns.h"
 #include "maps/dns_use.h"
 
-/* Time for which a deleted pod's address is not reused (services/agent/network/node/pool.py). */
+/* Time for which a deleted pod's address is not reused (services/agent/core/node/pool.py). */
 #define ADDRESS_REST_SECONDS 120
 #define ANSWERED_STEP        16
 

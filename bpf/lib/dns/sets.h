@@ -48,7 +48,7 @@ static __always_inline __u32 set_of(__u64 hash, __u32 sets)
 	return (__u32)(mix_hash(hash, 0) >> 32) % sets;
 }
 
-/* Return the index of the set for `dns->address`. cilia/datapath/dns_cache.py computes the same
+/* Return the index of the set for `dns->address`. cilia/kernel/datapath/dns_cache.py computes the same
  * index. */
 static __always_inline __u32 address_set_of(const struct dns_context *dns)
 {

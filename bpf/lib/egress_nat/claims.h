@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: (GPL-2.0-only OR BSD-2-Clause) */
 /* Holds the floating addresses that the agent has won in the L2 election, also while no agent runs:
  * answers ARP and neighbour solicitations, confirms the claims to standbys, and yields to any other
- * claimant. All other frames go on to the agent's speaker (services/agent/egress/address). */
+ * claimant. All other frames go on to the agent's speaker (services/agent/features/egress/address). */
 #pragma once
 
 #include <linux/bpf.h>
@@ -32,7 +32,7 @@ struct {
 	__type(value, struct egress_claim);
 } cilia_egress_claims SEC(".maps");
 
-/* The frame of services/agent/lb/l2/adverts.py. Its addresses follow. */
+/* The frame of services/agent/features/l2/adverts.py. Its addresses follow. */
 struct election_frame {
 	struct ethhdr ethernet;
 	__be32 magic;

@@ -54,7 +54,7 @@ static __always_inline bool is_left_to_tunnel(struct __sk_buff *ctx, __u32 link_
 }
 
 /* Return true if node-to-node encryption covers a packet's protocol and ports. This must agree with
- * the routing rules of services/agent/security/encryption/routing.py. */
+ * the routing rules of services/agent/features/encryption/routing.py. */
 static __always_inline bool is_covered_between_nodes(const struct packet *packet)
 {
 	__be16 source = packet->source_port, destination = packet->destination_port;

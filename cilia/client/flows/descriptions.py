@@ -10,12 +10,12 @@ from cilia.contracts.kernel_drops import KernelDrop
 from cilia.contracts.names import in_cluster
 from cilia.contracts.protocols import ICMP_ANSWERS, TRANSPORTS, protocol_number
 from cilia.contracts.tables import policy_name
-from cilia.dns.message import Rcode
+from cilia.flows.hubble.events import events_of
+from cilia.flows.hubble.headers import describe_egress
+from cilia.flows.hubble.http import http_summary
 from cilia.flows.selection import FlowEnd, ends_of
 from cilia.flows.traffic import entity_of
-from cilia.hubble.events import events_of
-from cilia.hubble.headers import describe_egress
-from cilia.hubble.http import http_summary
+from cilia.model.dns.message import Rcode
 
 DEFAULT_DENY: Final = "policy-denied"
 RULE_DENY: Final = "denied-by-rule"

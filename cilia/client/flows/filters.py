@@ -22,11 +22,11 @@ from cilia.contracts.ids import NodeName
 from cilia.contracts.labels import CLUSTER, NAMESPACE, cluster_label
 from cilia.contracts.names import LABEL_IN_WORDS, is_label, suggest
 from cilia.contracts.protocols import protocol_number
-from cilia.errors import BadInput
 from cilia.flows.conditions import compile_flow_condition
+from cilia.flows.hubble.reasons import DROP_REASONS, REASON_NUMBERS
 from cilia.flows.selection import name_pattern
-from cilia.hubble.reasons import DROP_REASONS, REASON_NUMBERS
-from cilia.proxy.flow_conditions import condition
+from cilia.model.http.flow_conditions import condition
+from cilia.runtime.errors import BadInput
 
 T = TypeVar("T")
 VERDICTS: Final = {each.value: each for each in FlowVerdict} | {

@@ -21,9 +21,9 @@ from cilia.contracts.http_requests import HttpRequest
 from cilia.contracts.labels import NAMESPACE, NAMESPACE_LABELS
 from cilia.contracts.protocols import TRANSPORTS
 from cilia.contracts.services import BackendState
-from cilia.errors import BadInput, Failure
-from cilia.gateway.matching.decision import HTTP_PROTOCOLS, Decision, Outcome
-from cilia.gateway.matching.forwarding import apply_filters, with_forwarded_headers
+from cilia.model.gateway.matching.decision import HTTP_PROTOCOLS, Decision, Outcome
+from cilia.model.gateway.matching.forwarding import apply_filters, with_forwarded_headers
+from cilia.runtime.errors import BadInput, Failure
 
 
 class ExplainedBackend(Struct, frozen=True):

@@ -11,8 +11,8 @@ from cilia.client.session import Session
 from cilia.contracts.gateway_routes import GatewayRoute
 from cilia.contracts.gateways import GatewayListener
 from cilia.contracts.loadbalancer import LOADBALANCER_GET, GetObjects
-from cilia.gateway.matching.decision import Decision, Outcome
-from cilia.gateway.matching.hosts import best_pattern, host_rank
+from cilia.model.gateway.matching.decision import Decision, Outcome
+from cilia.model.gateway.matching.hosts import best_pattern, host_rank
 
 MAX_ROUTES: Final = 10
 MAX_MATCHES: Final = 5

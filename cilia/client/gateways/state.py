@@ -28,8 +28,8 @@ from cilia.contracts.ids import NodeName
 from cilia.contracts.kinds import kind_of
 from cilia.contracts.loadbalancer import LOADBALANCER_GET, GetObjects
 from cilia.contracts.services import BACKENDS, SERVICES, Backend, BackendKey, BackendState, Service, shard_of
-from cilia.errors import Failure, Refused, Unknown
-from cilia.policy.reduction.values import elements_of, fields_of
+from cilia.model.policy.reduction.values import elements_of, fields_of
+from cilia.runtime.errors import Failure, Refused, Unknown
 
 Parts = dict[str, GatewayOptions | GatewayListener | GatewayRoute]
 NO_GATEWAYS: Final = (

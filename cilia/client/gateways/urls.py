@@ -10,10 +10,10 @@ from cilia.contracts.gateway_routes import Pairs
 from cilia.contracts.gateways import ListenerProtocol
 from cilia.contracts.http_requests import HttpRequest
 from cilia.contracts.protocols import IpProtocol
-from cilia.errors import BadInput
-from cilia.gateway.matching.decision import HTTP_PROTOCOLS, TLS_PROTOCOLS, Decision, Outcome, Request, decide
-from cilia.gateway.matching.hosts import normalise_host
-from cilia.policy.explain.request_input import read_request
+from cilia.model.gateway.matching.decision import HTTP_PROTOCOLS, TLS_PROTOCOLS, Decision, Outcome, Request, decide
+from cilia.model.gateway.matching.hosts import normalise_host
+from cilia.model.policy.explain.request_input import read_request
+from cilia.runtime.errors import BadInput
 
 DEFAULT_PORTS: Final = {"http": 80, "https": 443, "tls": 443, "tcp": 0, "udp": 0}
 

@@ -8,7 +8,7 @@ from cilia.client.status.responses import StatusResponses
 from cilia.contracts.agent import AgentState, AgentStatus, LoopName, LoopStatus
 from cilia.contracts.ids import NodeName
 from cilia.contracts.tables import Staleness
-from cilia.errors import Failure, Refused
+from cilia.runtime.errors import Failure, Refused
 
 
 def check_agents(survey: StatusResponses, now_ns: int) -> Iterator[Check]:

@@ -5,6 +5,7 @@ from collections.abc import Awaitable, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Final, TypeVar
 
+from cilia.bus.rpc.fanout import NodeResponses, query_nodes
 from cilia.client.encryption import find_status
 from cilia.client.session import Session
 from cilia.contracts.agent import AGENT_STATUS, AgentStatus
@@ -17,8 +18,7 @@ from cilia.contracts.principals import OPTIONAL, SERVICES
 from cilia.contracts.replicas import REPLICA_STATUS, ReplicaStatus
 from cilia.contracts.summaries import SMALL_CLUSTER_NODES
 from cilia.contracts.tables import FINDINGS, NODES, STALE_NODES, Finding, Node, Staleness, with_agents
-from cilia.errors import Failure, Refused, Unavailable
-from cilia.rpc.fanout import NodeResponses, query_nodes
+from cilia.runtime.errors import Failure, Refused, Unavailable
 
 R = TypeVar("R")
 REPLY_SECONDS: Final = 3.0

@@ -16,8 +16,8 @@ from cilia.contracts.fqdn import AGENT_FQDN_LIST, FqdnPage, FqdnRecord, ListFqdn
 from cilia.contracts.ids import NodeName
 from cilia.contracts.names import workload_of
 from cilia.contracts.tables import Endpoint
-from cilia.errors import Refused, Unavailable
-from cilia.policy.explain.names import without_search_suffix
+from cilia.model.policy.explain.names import without_search_suffix
+from cilia.runtime.errors import Refused, Unavailable
 
 MAX_PODS: Final = 8
 MAX_CONCURRENT_NODES: Final = 16

@@ -24,8 +24,8 @@ from cilia.contracts.egress import (
 from cilia.contracts.explanations import EgressPath, Explained, Side, VerdictReason
 from cilia.contracts.ids import NodeName
 from cilia.contracts.tables import PREFIXES
-from cilia.egress.matching import Selection, match, rank_groups, select
-from cilia.errors import NoResponders, Refused, Unavailable
+from cilia.model.egress.matching import Selection, match, rank_groups, select
+from cilia.runtime.errors import NoResponders, Refused, Unavailable
 
 NO_GATEWAY = "no-egress-gateway"
 NAT_PROTOCOLS = ("TCP", "UDP", "ICMP", "ICMPV6")

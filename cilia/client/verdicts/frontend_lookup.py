@@ -9,8 +9,8 @@ from cilia.contracts.explanations import ExplainFlow
 from cilia.contracts.protocols import protocol_name
 from cilia.contracts.services import SERVICES, Backend, BackendKey, Service
 from cilia.contracts.tables import Node
-from cilia.errors import BadInput
-from cilia.policy.explain.packet import read_port
+from cilia.model.policy.explain.packet import read_port
+from cilia.runtime.errors import BadInput
 
 
 class Frontend(NamedTuple):

@@ -13,7 +13,7 @@ from cilia.client.verdicts.frontend_lookup import Target, addresses_of
 from cilia.contracts.loadbalancer import AGENT_SERVICES_TRACE, NodePath, ServiceTraced, TracedBackend, TraceService
 from cilia.contracts.messages import ProblemCode
 from cilia.contracts.tables import Endpoint, Node
-from cilia.errors import Refused
+from cilia.runtime.errors import Refused
 
 
 class Client(NamedTuple):

@@ -29,7 +29,7 @@ from cilia.contracts.ids import NodeName
 from cilia.contracts.loadbalancer import NodePath
 from cilia.contracts.protocols import IpProtocol, protocol_name
 from cilia.contracts.services import BACKENDS, Backend, BackendKey, BackendState, shard_of
-from cilia.errors import Failure
+from cilia.runtime.errors import Failure
 
 MAX_EVALUATED: Final = 256
 

@@ -16,8 +16,8 @@ from cilia.contracts.identity_service import IDENTITY_LOCATE, LocatePods
 from cilia.contracts.ids import NodeName
 from cilia.contracts.labels import NODE
 from cilia.contracts.protocols import protocol_name
-from cilia.policy.engine.rules import cidr_label
-from cilia.policy.observed.node_ends import ClusterNodes
+from cilia.model.policy.engine.rules import cidr_label
+from cilia.model.policy.observed.node_ends import ClusterNodes
 
 LOCATED_ADDRESSES: Final = 200
 """Number of addresses in one request to the identity component."""

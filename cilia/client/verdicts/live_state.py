@@ -14,8 +14,8 @@ from cilia.contracts.messages import Empty
 from cilia.contracts.names import workload_of
 from cilia.contracts.secrets import POLICY_SECRET_LIST, ListSecrets
 from cilia.contracts.tables import Endpoint
-from cilia.errors import Failure
-from cilia.policy.engine.options import Options
+from cilia.model.policy.engine.options import Options
+from cilia.runtime.errors import Failure
 
 
 async def is_unencrypted(session: Session) -> bool:

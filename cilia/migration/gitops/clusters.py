@@ -12,6 +12,9 @@ from dataclasses import dataclass, field
 from pathlib import PurePath
 
 from cilia.contracts.migration import MigrationFinding, Support
+from cilia.manifests.documents import Field
+from cilia.manifests.errors import BadPolicy
+from cilia.manifests.texts import read_documents
 from cilia.migration.fields import is_object, list_at, source_of, text_at
 from cilia.migration.gitops.deployment import Deployment, is_flux, is_link
 from cilia.migration.gitops.installations import Finder
@@ -20,9 +23,6 @@ from cilia.migration.gitops.repository import KUSTOMIZATION_NAMES, RELEVANT_RE, 
 from cilia.migration.report import Cluster
 from cilia.migration.values.given import Installation, unread_values
 from cilia.migration.variables import Variables, find_variables
-from cilia.policy.errors import BadPolicy
-from cilia.policy.language.documents import Field
-from cilia.policy.language.texts import read_documents
 
 
 @dataclass(slots=True)

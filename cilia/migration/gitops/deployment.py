@@ -7,6 +7,7 @@ from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from typing import Final
 
+from cilia.manifests.documents import Document, Field
 from cilia.migration.fields import (
     child,
     is_object,
@@ -23,7 +24,6 @@ from cilia.migration.fields import (
 from cilia.migration.gitops.kustomize import Rendering, in_namespace
 from cilia.migration.gitops.repository import KUSTOMIZATION_NAMES, Reader
 from cilia.migration.variables import Variables, describe_unresolved, variables_of
-from cilia.policy.language.documents import Document, Field
 
 MAX_LINKS: Final = 5000
 """Maximum number of Kustomizations and Applications below one entry point."""

@@ -4,9 +4,9 @@ import os
 import re
 from typing import Final
 
+from cilia.manifests.documents import Field, Value
 from cilia.migration.fields import child, list_at, source_of, text_at, with_value
 from cilia.migration.gitops.repository import Reader, join
-from cilia.policy.language.documents import Field, Value
 
 _KEY_RE: Final = re.compile(r"[\w.-]+")
 

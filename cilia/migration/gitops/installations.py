@@ -8,6 +8,7 @@ from pathlib import PurePath
 from typing import Final
 
 from cilia.contracts.names import is_label
+from cilia.manifests.documents import Field, Value
 from cilia.migration.fields import child, is_object, list_at, mapping_at, source_of, text_at, with_value
 from cilia.migration.gitops.deployment import argo_sources, argo_spec
 from cilia.migration.gitops.generators import find_generated_file
@@ -15,7 +16,6 @@ from cilia.migration.gitops.repository import Reader, join
 from cilia.migration.values.flags import HELM_KEYS
 from cilia.migration.values.given import Installation
 from cilia.migration.values.rendered import read_rendered
-from cilia.policy.language.documents import Field, Value
 
 _CHART: Final = re.compile(r"(.*/)?cilium(-[0-9].*\.tgz|[:@].*)?/?")
 _RKE2_DEFAULTS: Final[Value] = {"ipam": {"mode": "kubernetes"}, "hubble": {"enabled": False}}

@@ -12,6 +12,9 @@ from collections.abc import Iterator, Mapping
 from dataclasses import dataclass, field
 from typing import Final
 
+from cilia.manifests.documents import Field, Value
+from cilia.manifests.errors import BadPolicy
+from cilia.manifests.texts import read_documents
 from cilia.migration.fields import (
     child,
     is_object,
@@ -25,9 +28,6 @@ from cilia.migration.fields import (
 )
 from cilia.migration.gitops.generators import find_generated_file, generate_config_map
 from cilia.migration.gitops.repository import MANIFEST_SUFFIXES, UNSEARCHED, NotRendered, Reader, join
-from cilia.policy.errors import BadPolicy
-from cilia.policy.language.documents import Field, Value
-from cilia.policy.language.texts import read_documents
 
 MAX_LEVELS: Final = 2000
 """Maximum number of directories in one rendering, so that cycles of links end."""

@@ -11,12 +11,12 @@ from collections.abc import Iterator, Mapping, Sequence
 from typing import Final
 
 from cilia.contracts.migration import MigrationFinding
+from cilia.manifests.documents import Field
 from cilia.migration.fields import is_object, mapping_at, text_at
 from cilia.migration.gitops.repository import MANIFEST_SUFFIXES
 from cilia.migration.values.explain import NOTES
 from cilia.migration.values.flags import HELM_KEYS
 from cilia.migration.values.given import Installation, unread_values
-from cilia.policy.language.documents import Field
 
 OBJECT_RE: Final = re.compile(r"""\bkind["']?\s*[:=]\s*["']?(Cilium\w+|NetworkPolicy|Gateway|[A-Z]+Route)\b""")
 _CILIUM_ONLY_KEYS: Final = frozenset(

@@ -7,12 +7,12 @@ from dataclasses import dataclass, field
 from typing import Final, Protocol
 
 from cilia.contracts.migration import MigrationFinding, Support
-from cilia.errors import BadInput, Failure
+from cilia.manifests.documents import Field
+from cilia.manifests.errors import BadPolicy
+from cilia.manifests.texts import read_documents
 from cilia.migration.fields import is_object, list_at, mapping_at, source_of, text_at
 from cilia.migration.variables import Variables, describe_unresolved
-from cilia.policy.errors import BadPolicy
-from cilia.policy.language.documents import Field
-from cilia.policy.language.texts import read_documents
+from cilia.runtime.errors import BadInput, Failure
 
 MANIFEST_SUFFIXES: Final = (".yaml", ".yml", ".json")
 KUSTOMIZATION_NAMES: Final = ("kustomization.yaml", "kustomization.yml", "Kustomization")

@@ -3,9 +3,9 @@
 import re
 from typing import Final
 
+from cilia.manifests.documents import Value
 from cilia.migration.values.conversion import Conversion
 from cilia.migration.values.readers import read_list
-from cilia.policy.language.documents import Value
 
 _FLAG: Final = re.compile(r"--([a-z][a-z0-9-]*)(?:[= ](.*))?", re.DOTALL)
 _API_SERVER: Final = {"KUBERNETES_SERVICE_HOST": "k8sServiceHost", "KUBERNETES_SERVICE_PORT": "k8sServicePort"}

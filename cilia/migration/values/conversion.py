@@ -6,10 +6,10 @@ from dataclasses import dataclass, field
 from typing import Any, TypeVar
 
 from cilia.contracts.migration import MigrationFinding, Support
+from cilia.manifests.documents import Value
 from cilia.migration.values.given import HelmValue, Installation
 from cilia.migration.values.readers import is_unset
 from cilia.migration.variables import describe_unresolved
-from cilia.policy.language.documents import Value
 
 T = TypeVar("T")
 

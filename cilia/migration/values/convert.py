@@ -5,8 +5,8 @@ from collections.abc import Callable, Sequence
 from functools import partial
 from typing import Final
 
-from cilia.allocation.node_ipam import MAX_NODE_ADDRESSES
 from cilia.contracts.migration import Support
+from cilia.manifests.documents import Field, Value
 from cilia.migration.parsed import parse_valid
 from cilia.migration.values.addresses import convert_addresses
 from cilia.migration.values.arguments import adopt_arguments
@@ -30,8 +30,8 @@ from cilia.migration.values.metrics_tls import convert_metrics_tls
 from cilia.migration.values.pods import convert_pods
 from cilia.migration.values.readers import boolean, label_rules, matching, number, one_of, read_list
 from cilia.migration.values.unmanaged_pods import convert_unmanaged_pods
-from cilia.policy.language.documents import Field, Value
-from cilia.policy.language.parse import KINDS, parse_object
+from cilia.model.allocation.node_ipam import MAX_NODE_ADDRESSES
+from cilia.model.policy.language.parse import KINDS, parse_object
 
 _PATH_READER: Final = matching(r"/.+", "an absolute path")
 _CLUSTER_READER: Final = matching(r"[a-z0-9]([a-z0-9-]{0,30}[a-z0-9])?", "a DNS label of at most 32 characters")

@@ -5,9 +5,9 @@ from math import ceil
 from typing import Final
 
 from cilia.contracts.migration import Support
+from cilia.manifests.documents import Value
 from cilia.migration.values.conversion import Conversion
 from cilia.migration.values.readers import matching, number, one_of
-from cilia.policy.language.documents import Value
 
 DEFAULT_GRACE_SECONDS: Final = 60
 MAX_GRACE_SECONDS: Final = 604_800

@@ -5,13 +5,13 @@ from posixpath import dirname
 from typing import Final
 
 from cilia.contracts.migration import Support
+from cilia.manifests.documents import Document, Field, Value
+from cilia.manifests.errors import BadPolicy
 from cilia.migration.fields import is_object, text_at, values_at
 from cilia.migration.values.conversion import Conversion
 from cilia.migration.values.flow_export import DEFAULT_PATH, read_path
 from cilia.migration.values.readers import boolean, is_unset, number, object_name
 from cilia.migration.variables import describe_unresolved
-from cilia.policy.errors import BadPolicy
-from cilia.policy.language.documents import Document, Field, Value
 
 CONFIG_MAP_KEY: Final = "hubble.export.dynamic.config.configMapName"
 _SWITCH: Final = "hubble.export.dynamic.enabled"
@@ -29,7 +29,7 @@ def convert_dynamic_export(to: Conversion, objects: Sequence[Field]) -> None:
     switch = _SWITCH if to.read(_SWITCH, boolean, False) else _FLAG if to.read(_FLAG, str, "") else ""
     if not switch:
         return
-    from cilia.hubble.dynamic_exports import STDOUT, read_exports  # protobuf is slow to import
+    from cilia.flows.hubble.dynamic_exports import STDOUT, read_exports  # protobuf is slow to import
 
     name, creates = to.read(CONFIG_MAP_KEY, object_name, "cilium-flowlog-config"), to.read(_CREATE, boolean, True)
     try:
@@ -64,7 +64,7 @@ def _read_values(to: Conversion) -> Field:
 
 
 def _read_config_map(to: Conversion, name: str, objects: Sequence[Field]) -> Field:
-    from cilia.hubble.dynamic_exports import find_exports
+    from cilia.flows.hubble.dynamic_exports import find_exports
 
     for at in objects:
         if is_object(at, "ConfigMap", name) and text_at(at, "metadata", "namespace") in ("", to.installation.namespace):

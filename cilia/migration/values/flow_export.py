@@ -5,10 +5,10 @@ from collections.abc import Callable
 from typing import Final
 
 from cilia.contracts.migration import Support
-from cilia.errors import BadInput
+from cilia.manifests.documents import Value
 from cilia.migration.values.conversion import Conversion
 from cilia.migration.values.readers import boolean, matching, number, read_list
-from cilia.policy.language.documents import Value
+from cilia.runtime.errors import BadInput
 
 STATIC_KEY: Final = "hubble.export.static"
 DEFAULT_PATH: Final = "/var/run/cilium/hubble/events.log"
@@ -50,7 +50,7 @@ def convert_flow_export(to: Conversion) -> None:
 
 
 def _read_filters(value: Value) -> list[str]:
-    from cilia.hubble.json_lines import read_filters  # protobuf is slow to import
+    from cilia.flows.hubble.json_lines import read_filters  # protobuf is slow to import
 
     given = value if isinstance(value, list) else [value]
     texts = [each if isinstance(each, str) else json.dumps(each) for each in given]
@@ -59,7 +59,7 @@ def _read_filters(value: Value) -> list[str]:
 
 
 def _read_mask(value: Value) -> list[str]:
-    from cilia.hubble.masks import read_mask
+    from cilia.flows.hubble.masks import read_mask
 
     paths = read_list(value)
     try:

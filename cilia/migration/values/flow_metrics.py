@@ -4,7 +4,7 @@ from collections.abc import Sequence
 from typing import Final
 
 from cilia.contracts.migration import Support
-from cilia.hubble.metric_options import CONTEXT_LABELS, IDENTIFIERS, OPTIONS
+from cilia.flows.hubble.metric_options import CONTEXT_LABELS, IDENTIFIERS, OPTIONS
 from cilia.migration.values.conversion import Conversion
 from cilia.migration.values.readers import read_list
 

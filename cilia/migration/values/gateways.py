@@ -5,10 +5,10 @@ from ipaddress import ip_address
 from typing import Final
 
 from cilia.contracts.migration import Support
+from cilia.manifests.documents import Value
 from cilia.migration.values.conversion import Conversion
 from cilia.migration.values.pods import read_map
 from cilia.migration.values.readers import boolean, matching, number, one_of, read_list
-from cilia.policy.language.documents import Value
 
 _NAME: Final = matching(r"[a-z0-9]([a-z0-9.-]{0,251}[a-z0-9])?", "a DNS name")
 _TRAFFIC_POLICY: Final = matching("Cluster|Local", "Cluster or Local")

@@ -5,12 +5,12 @@ from dataclasses import dataclass, field
 from typing import Final, NamedTuple
 
 from cilia.contracts.migration import MigrationFinding, Support
+from cilia.manifests.documents import Field, Value
+from cilia.manifests.errors import BadPolicy
+from cilia.manifests.texts import read_documents
 from cilia.migration.fields import child, mapping_at, source_of, with_value
 from cilia.migration.values.flags import HELM_KEYS
 from cilia.migration.variables import describe_unresolved
-from cilia.policy.errors import BadPolicy
-from cilia.policy.language.documents import Field, Value
-from cilia.policy.language.texts import read_documents
 
 _DOTTED_KEY: Final = re.compile(r"\w+(\.\w+)+")
 _FREE_KEYS: Final = re.compile(r"(?i).*(annotations|labels|selector|options|tags|resources|quotas|clusters|pools)")

@@ -2,9 +2,9 @@
 
 from typing import Final
 
+from cilia.manifests.documents import Value
 from cilia.migration.values.conversion import Conversion
 from cilia.migration.values.readers import boolean, matching
-from cilia.policy.language.documents import Value
 
 _MONITOR: Final = "prometheus.serviceMonitor"
 _LISTS: Final = (

@@ -8,9 +8,9 @@ import re
 from collections.abc import Callable
 from ipaddress import ip_network
 
-from cilia.errors import BadConfig
-from cilia.label_filter import read_label_filter
-from cilia.policy.language.documents import Value
+from cilia.manifests.documents import Value
+from cilia.model.label_filter import read_label_filter
+from cilia.runtime.errors import BadConfig
 
 
 def is_unset(value: Value) -> bool:

@@ -3,9 +3,9 @@
 from collections.abc import Sequence
 from typing import Final
 
+from cilia.manifests.documents import Field
 from cilia.migration.fields import child, is_object, list_at, mapping_at, text_at, with_value
 from cilia.migration.values.given import Installation
-from cilia.policy.language.documents import Field
 
 _VOLUMES: Final = {"cni-path": "cni.binPath", "etc-cni-netd": "cni.confPath"}
 _OVERRIDE_FLAGS: Final = {

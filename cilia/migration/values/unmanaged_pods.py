@@ -3,10 +3,10 @@
 from typing import Final
 
 from cilia.contracts.label_selectors import LabelSelector
+from cilia.manifests.documents import Value
 from cilia.migration.values.conversion import Conversion
 from cilia.migration.values.dns import read_seconds
 from cilia.migration.values.readers import boolean
-from cilia.policy.language.documents import Value
 
 KEYS: Final = tuple(f"operator.unmanagedPodWatcher.{name}" for name in ("restart", "intervalSeconds", "selector"))
 CILIUM_SELECTOR: Final = "k8s-app=kube-dns"

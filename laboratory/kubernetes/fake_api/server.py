@@ -12,7 +12,7 @@ from typing import Final, NamedTuple
 import msgspec
 from aiohttp import web
 
-from cilia.concurrency.notify import Broadcast
+from cilia.runtime.concurrency.notify import Broadcast
 from laboratory.kubernetes.fake_api.patches import merge
 from laboratory.kubernetes.fake_api.storage import Json, Refusal, Storage, key_of, plural_of
 

@@ -13,22 +13,22 @@ from itertools import count
 from socket import if_nameindex
 from typing import Any, Final, ParamSpec, TypeVar
 
-from cilia.datapath.rcu import synchronize_rcu
-from cilia.reconcile.plan import WriteResult
+from cilia.kernel.datapath.rcu import synchronize_rcu
 from laboratory.simulation.kernel.wireguard import MemoryWireguard
-from services.agent.datapath.loader.devices import NodeDevices, ensure_devices, reapply_host_settings, set_gateways
-from services.agent.datapath.loader.encryption import DatapathEncryption
-from services.agent.datapath.netlink.addresses import DeviceAddress
-from services.agent.datapath.netlink.worker import Worker
-from services.agent.network.host.subsystem import read_devices
-from services.agent.network.nat.health import check_default_routes
-from services.agent.network.routes.desired import Network, Route
-from services.agent.network.routes.table import RouteTable
-from services.agent.pods.endpoint.host_ends import repair_host_ends
-from services.agent.pods.endpoint.mtu import change_pod_mtus
-from services.agent.pods.endpoint.veth import PodLink, PodLinks
-from services.agent.security.encryption.reverse_path import assign_tunnel_address, loosen_filters, restore_filters
-from services.agent.security.encryption.routing import remove_routing
+from services.agent.base.datapath.loader.devices import NodeDevices, ensure_devices, reapply_host_settings, set_gateways
+from services.agent.base.datapath.loader.encryption import DatapathEncryption
+from services.agent.base.datapath.netlink.addresses import DeviceAddress
+from services.agent.base.datapath.netlink.worker import Worker
+from services.agent.base.reconcile.plan import WriteResult
+from services.agent.core.endpoint.host_ends import repair_host_ends
+from services.agent.core.endpoint.mtu import change_pod_mtus
+from services.agent.core.endpoint.veth import PodLink, PodLinks
+from services.agent.core.host.subsystem import read_devices
+from services.agent.core.nat.health import check_default_routes
+from services.agent.core.routes.desired import Network, Route
+from services.agent.core.routes.table import RouteTable
+from services.agent.features.encryption.reverse_path import assign_tunnel_address, loosen_filters, restore_filters
+from services.agent.features.encryption.routing import remove_routing
 
 P = ParamSpec("P")
 R = TypeVar("R")

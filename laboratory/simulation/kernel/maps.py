@@ -13,9 +13,9 @@ from typing import Any, Final, Generic, Self, TypeVar, cast
 
 from cilia.abi import maps
 from cilia.abi.codec import Codec, MapLayout, RingLayout
-from cilia.datapath.errors import MapError, MapFull
-from cilia.datapath.objects import LoadedObject
-from cilia.datapath.ring import DrainResult
+from cilia.kernel.datapath.errors import MapError, MapFull
+from cilia.kernel.datapath.objects import LoadedObject
+from cilia.kernel.datapath.ring import DrainResult
 
 K = TypeVar("K")
 V = TypeVar("V")

@@ -12,18 +12,18 @@ from typing import Final, cast
 
 from cilia.contracts.encryption import Plan
 from cilia.contracts.ids import NodeName
-from cilia.datapath.clock import TICKS_PER_SECOND
-from cilia.netlink.tc import TcBlocks
-from cilia.process.lifecycle import Loop
+from cilia.kernel.datapath.clock import TICKS_PER_SECOND
+from cilia.runtime.netlink.tc import TcBlocks
+from cilia.runtime.process.lifecycle import Loop
 from laboratory.simulation.kernel.devices import MemoryDevices, MemoryWorker, no_pause
 from laboratory.simulation.kernel.maps import MemoryObjects
-from services.agent.config import Config
-from services.agent.datapath.change import clear_in_progress_marks
-from services.agent.datapath.kernel import Kernel
-from services.agent.datapath.loader.devices import NodeDevices
-from services.agent.datapath.loader.encryption import DatapathEncryption, read_plan
-from services.agent.datapath.loader.programs import Programs
-from services.agent.datapath.netlink.notifications import Kinds, Monitor, Subject
+from services.agent.base.config import Config
+from services.agent.base.datapath.change import clear_in_progress_marks
+from services.agent.base.datapath.kernel import Kernel
+from services.agent.base.datapath.loader.devices import NodeDevices
+from services.agent.base.datapath.loader.encryption import DatapathEncryption, read_plan
+from services.agent.base.datapath.loader.programs import Programs
+from services.agent.base.datapath.netlink.notifications import Kinds, Monitor, Subject
 
 FLOW_SHARES: Final = 64
 """Size of cilia_flow_shares. It is small because each sweep reads it all, and there are no

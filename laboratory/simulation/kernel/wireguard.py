@@ -9,7 +9,7 @@ from typing import Final
 from unittest.mock import patch
 
 from cilia.contracts.encryption import DEVICES
-from services.agent.security.wireguard.driver import Device, Peer
+from services.agent.features.wireguard.driver import Device, Peer
 
 FIRST_INDEX: Final = 6
 KEY_BYTES: Final = 32

@@ -1,4 +1,4 @@
-"""A fake gRPC channel that connects :mod:`cilia.kvstore.channel` to the simulated etcd.
+"""A fake gRPC channel that connects :mod:`cilia.store.kvstore.channel` to the simulated etcd.
 
 It implements only the calls that Cilia's client uses. A request that was sent is executed even if
 the caller cancels it. During a partition, a request waits as it would in TCP's buffers, and the

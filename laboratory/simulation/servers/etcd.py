@@ -14,7 +14,7 @@ from typing import Any, Final
 
 import grpc
 
-from cilia.kvstore.schema import message
+from cilia.store.kvstore.schema import message
 from laboratory.simulation.servers.store import EtcdError, Store
 
 SYNC_SECONDS: Final = 0.001

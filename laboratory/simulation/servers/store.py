@@ -11,8 +11,8 @@ from typing import Any, Final
 
 import grpc
 
-from cilia.kvstore.config import EtcdConfig
-from cilia.kvstore.schema import message
+from cilia.store.kvstore.config import EtcdConfig
+from cilia.store.kvstore.schema import message
 
 KeyValue, Event, RangeResponse = message("KeyValue"), message("Event"), message("RangeResponse")
 PUT, DELETE = 0, 1  # mvccpb.Event.EventType

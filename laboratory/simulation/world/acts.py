@@ -15,7 +15,7 @@ from cilia.contracts.policies import ApplyPolicies, DeletePolicies
 from cilia.contracts.realisation import Realised, WaitRealised
 from cilia.contracts.recovery import APPLIED, SkipSources
 from cilia.contracts.replicas import ReplicaStatus
-from cilia.errors import Refused, Unavailable
+from cilia.runtime.errors import Refused, Unavailable
 from laboratory.simulation.cluster import BALANCER, Cluster
 from laboratory.simulation.world.faults import Faults
 from laboratory.simulation.world.model import Exposure, Model, Pod

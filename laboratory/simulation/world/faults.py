@@ -6,9 +6,9 @@ from itertools import starmap
 from typing import Any, Final
 
 from cilia.contracts.ids import NodeName
-from cilia.kvstore import put
-from cilia.kvstore.schema import message
-from cilia.replica.rebuild import HISTORY_STEP, first_marks
+from cilia.store.kvstore import put
+from cilia.store.kvstore.schema import message
+from cilia.store.replica.rebuild import HISTORY_STEP, first_marks
 from laboratory.simulation.cluster import BUS, CLUSTER, KVSTORE, SERVICES, Cluster
 from laboratory.simulation.servers.etcd import SYNC_SECONDS, back_up
 from laboratory.simulation.servers.store import Store

@@ -11,12 +11,12 @@ from cilia.contracts.ids import Identity
 from cilia.contracts.keys import Keys
 from cilia.contracts.shared_sets import REFERENCE_KEYS
 from cilia.contracts.tables import Endpoint, Node, PolicyEntry, PolicyKey, PolicyObject
-from cilia.policy.engine.options import Options
+from cilia.model.policy.engine.options import Options
 from laboratory.simulation.cluster import CLUSTER, Cluster
 from laboratory.simulation.world.balancing import service_differences
 from laboratory.simulation.world.model import Model
 from services.agent.base.address import ip_text, unpack_ip
-from services.agent.security.policy.maps import PolicyMaps
+from services.agent.core.policy.maps import PolicyMaps
 from services.policy.resolution.events import read_event
 from services.policy.resolution.parse_cache import ParseCache
 from services.policy.resolution.resolver import EngineResolver

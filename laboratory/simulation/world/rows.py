@@ -7,11 +7,11 @@ from typing import Any, Final, TypeVar
 import msgspec
 
 from cilia.abi import maps
-from cilia.consistency import check_blocks, check_endpoints
 from cilia.contracts.ids import Revision
 from cilia.contracts.keys import Keys
 from cilia.contracts.tables import Endpoint, Finding, Node, Pool
-from cilia.kvstore.operations import prefix_end
+from cilia.model.consistency import check_blocks, check_endpoints
+from cilia.store.kvstore.operations import prefix_end
 from laboratory.simulation.cluster import CLUSTER, Cluster
 from laboratory.simulation.world.model import Model, Pod
 from services.ipam.cache import IpamCache

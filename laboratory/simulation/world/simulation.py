@@ -29,7 +29,7 @@ from laboratory.simulation.world.invariants import Invariants
 from laboratory.simulation.world.model import Model
 from laboratory.simulation.world.recomputation import differences
 from laboratory.simulation.world.rows import POOL_SHARE, Rows, contradictions
-from services.agent.config import RoutingMode
+from services.agent.base.config import RoutingMode
 
 NODES: Final = 3
 REPLICAS: Final = 2

@@ -16,11 +16,11 @@ from cilia.abi.structs import Endpoint, EndpointKey, IpcacheEntry
 from cilia.contracts.identities import Reserved, is_any_pod
 from cilia.contracts.ids import Identity
 from cilia.contracts.shared_sets import REFERENCE_KEYS
-from cilia.policy.engine.verdict import StateLookup
+from cilia.model.policy.engine.verdict import StateLookup
 from laboratory.simulation.kernel.node import MemoryNode
 from services.agent.base.address import Prefix, ip_to_int, pack_ip, unpack_ip
-from services.agent.pods.endpoint.hold_map import ENDPOINT_BITS, NODE_KEY
-from services.agent.security.policy.maps import PolicyMaps
+from services.agent.core.endpoint.hold_map import ENDPOINT_BITS, NODE_KEY
+from services.agent.core.policy.maps import PolicyMaps
 
 TCP: Final = 6
 _parse: Final = cache(IPv4Address)

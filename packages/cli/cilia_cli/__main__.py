@@ -11,7 +11,7 @@ from pathlib import Path
 def main() -> int:
     """Run one command and return its exit code."""
     sys.path.append(str(Path(__file__).with_name("library")))
-    from cilia.commands import cli
+    from cilia.cli.commands import cli
 
     return cli.main()
 

@@ -1,1 +1,1 @@
-"""Small building blocks that several of the agent's features use."""
+"""What all parts of the agent use: settings, saved state, the data plane and small helpers."""

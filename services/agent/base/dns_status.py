@@ -3,7 +3,7 @@
 from pathlib import Path
 from typing import Final
 
-from cilia.dns.files import STATUS_SOCKET
+from cilia.model.dns.files import STATUS_SOCKET
 from services.agent.base.helper_process import read_socket
 
 RESPONSE_SECONDS: Final = 0.5

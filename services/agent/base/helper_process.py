@@ -16,8 +16,8 @@ from typing import Final, TypeVar
 
 import msgspec
 
-from services.agent.config import Config
-from services.agent.errors import AgentError
+from services.agent.base.config import Config
+from services.agent.base.errors import AgentError
 
 T = TypeVar("T")
 RESTART_SECONDS: Final = 1.0

@@ -4,7 +4,7 @@ import asyncio
 from collections.abc import Callable, Coroutine
 from typing import Generic, TypeVar
 
-from cilia.concurrency.notify import Wakeup
+from cilia.runtime.concurrency.notify import Wakeup
 
 K = TypeVar("K")
 

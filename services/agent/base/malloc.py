@@ -8,8 +8,8 @@ import ctypes
 import gc
 from typing import Final
 
-from cilia.concurrency.backoff import Backoff
-from cilia.datapath.map_types import kernel_btf
+from cilia.kernel.datapath.map_types import kernel_btf
+from cilia.runtime.concurrency.backoff import Backoff
 
 M_TRIM_THRESHOLD: Final = -1
 M_MMAP_THRESHOLD: Final = -3

@@ -4,7 +4,7 @@ from collections.abc import Callable
 from typing import NoReturn
 from urllib.parse import urlsplit
 
-from cilia.errors import BadConfig
+from cilia.runtime.errors import BadConfig
 
 MAX_MAP_ENTRIES = 1 << 26
 """Maximum number of entries in a BPF map, because the kernel stores a map's size in bytes in 32

@@ -11,10 +11,10 @@ from typing import Final
 
 import msgspec
 
-from cilia.dns.resolv_conf import DNS_PORT
-from cilia.dns.zone import ResolverSettings
-from cilia.errors import Failure
-from cilia.net.socket_store import StoreClient
+from cilia.kernel.socket_store import StoreClient
+from cilia.model.dns.resolv_conf import DNS_PORT
+from cilia.model.dns.zone import ResolverSettings
+from cilia.runtime.errors import Failure
 from services.dns.names.server import Resolver
 from services.dns.role import Role
 

@@ -14,8 +14,7 @@ from ipaddress import ip_address, ip_network
 from pathlib import Path
 from typing import Any, Final
 
-from cilia.concurrency.notify import wait_readable
-from cilia.dns.message import (
+from cilia.model.dns.message import (
     EDNS_UDP_BYTES,
     HEADER_BYTES,
     OPCODE,
@@ -27,8 +26,9 @@ from cilia.dns.message import (
     make_response,
     parse,
 )
-from cilia.dns.views import decode_view
-from cilia.dns.zone import REFRESH_SECONDS, ResolverSettings
+from cilia.model.dns.views import decode_view
+from cilia.model.dns.zone import REFRESH_SECONDS, ResolverSettings
+from cilia.runtime.concurrency.notify import wait_readable
 from services.dns.names.upstream import MAX_MESSAGE_BYTES, Upstreams, read_framed
 from services.dns.names.zone import Zone
 

@@ -14,9 +14,9 @@ from contextlib import closing, suppress
 from pathlib import Path
 from typing import Final
 
-from cilia.dns.message import RESPONSE, MalformedMessage, Message, Question, Rcode, RecordType, build, parse_head
-from cilia.dns.resolv_conf import DNS_PORT, MAX_SERVERS, Server, parse_resolv_conf, read_text
-from cilia.dns.zone import ResolverSettings
+from cilia.model.dns.message import RESPONSE, MalformedMessage, Message, Question, Rcode, RecordType, build, parse_head
+from cilia.model.dns.resolv_conf import DNS_PORT, MAX_SERVERS, Server, parse_resolv_conf, read_text
+from cilia.model.dns.zone import ResolverSettings
 
 log = logging.getLogger(__name__)
 

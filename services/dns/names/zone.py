@@ -9,7 +9,7 @@ from pathlib import Path
 from typing import Final
 
 from cilia.contracts.networks import Isolation
-from cilia.dns.message import (
+from cilia.model.dns.message import (
     AUTHORITATIVE,
     CLASS_IN,
     RECURSION_AVAILABLE,
@@ -22,8 +22,8 @@ from cilia.dns.message import (
     encode_name,
     make_response,
 )
-from cilia.dns.views import HIDDEN, View, client_name, decode_view, owner_name, scoped_name
-from cilia.dns.zone import CLUSTERSET, Shard, ZoneRecord, decode_entry, read_shard, shard_paths
+from cilia.model.dns.views import HIDDEN, View, client_name, decode_view, owner_name, scoped_name
+from cilia.model.dns.zone import CLUSTERSET, Shard, ZoneRecord, decode_entry, read_shard, shard_paths
 
 log = logging.getLogger(__name__)
 

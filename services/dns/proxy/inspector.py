@@ -10,9 +10,9 @@ from typing import Final
 
 from cilia.abi.enums import DnsLimit, DnsOutcome
 from cilia.abi.structs import DnsRequest
-from cilia.datapath.errors import NotPinned
-from cilia.datapath.programs import Program
-from cilia.dns.message import CLASS_IN, MalformedMessage, Message, Record, RecordType, build, parse_partial
+from cilia.kernel.datapath.errors import NotPinned
+from cilia.kernel.datapath.programs import Program
+from cilia.model.dns.message import CLASS_IN, MalformedMessage, Message, Record, RecordType, build, parse_partial
 from services.dns.proxy.sockets import Flow
 
 PROGRAM: Final = "inspect_dns"

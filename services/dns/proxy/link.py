@@ -8,10 +8,10 @@ from typing import Final
 
 from cilia.abi import maps
 from cilia.abi.structs import DnsProxy
-from cilia.datapath.errors import DatapathError
-from cilia.datapath.maps import Map
-from cilia.dns.files import PROXY_DEVICE, ProxySettings
-from cilia.net.proxy_link import ProxyVeth
+from cilia.kernel.datapath.errors import DatapathError
+from cilia.kernel.datapath.maps import Map
+from cilia.kernel.proxy_link import ProxyVeth
+from cilia.model.dns.files import PROXY_DEVICE, ProxySettings
 
 _INNER_MAC: Final = bytes.fromhex("02c111a00053")
 

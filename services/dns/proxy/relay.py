@@ -11,7 +11,7 @@ from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from typing import Final
 
-from cilia.concurrency.notify import Broadcast
+from cilia.runtime.concurrency.notify import Broadcast
 from services.dns.proxy.session import Session
 from services.dns.proxy.sockets import receive_message, send_message
 

@@ -9,10 +9,10 @@ from pathlib import Path
 
 import msgspec
 
-from cilia.datapath.errors import DatapathError
-from cilia.dns.files import ProxySettings
-from cilia.errors import Failure
-from cilia.net.netns import inside, new_netns
+from cilia.kernel.datapath.errors import DatapathError
+from cilia.model.dns.files import ProxySettings
+from cilia.runtime.errors import Failure
+from cilia.runtime.net.netns import inside, new_netns
 from services.dns.privileges import Capability
 from services.dns.proxy.inspector import PinnedProgram
 from services.dns.proxy.link import ProxyLink

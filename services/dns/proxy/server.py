@@ -9,9 +9,9 @@ from dataclasses import dataclass, field
 from functools import partial
 from typing import Final
 
-from cilia.concurrency.cancellation import cancel_all
-from cilia.concurrency.notify import wait_readable
-from cilia.datapath.errors import DatapathError
+from cilia.kernel.datapath.errors import DatapathError
+from cilia.runtime.concurrency.cancellation import cancel_all
+from cilia.runtime.concurrency.notify import wait_readable
 from services.dns.proxy.inspector import Inspector
 from services.dns.proxy.relay import Relay
 from services.dns.proxy.session import Session

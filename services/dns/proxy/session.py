@@ -9,8 +9,8 @@ from collections import deque
 from typing import Final, NamedTuple
 
 from cilia.abi.enums import DnsOutcome
-from cilia.dns import message as codec
-from cilia.dns.message import HEADER_BYTES, MalformedMessage, Message, Question, Rcode, RecordType
+from cilia.model.dns import message as codec
+from cilia.model.dns.message import HEADER_BYTES, MalformedMessage, Message, Question, Rcode, RecordType
 from services.dns.proxy.inspector import Inspector, count_answers
 
 MAX_OPEN_QUERIES: Final = 128

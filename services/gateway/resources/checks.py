@@ -11,7 +11,7 @@ from typing import Final
 from msgspec.structs import replace
 
 from cilia.contracts.gateway_routes import Filters, GatewayRoute, Match, MatchType, RouteRule
-from cilia.proxy.limits import compile_expression
+from cilia.model.http.limits import compile_expression
 from services.gateway.resources.filters import REDIRECT_CODES, combine
 
 _NAME: Final = re.compile(r"[-\w!#$%&'*+.^`|~]{1,1024}", re.ASCII)

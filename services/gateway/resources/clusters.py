@@ -10,8 +10,8 @@ from functools import cache
 from typing import Final, NamedTuple
 
 from cilia.contracts.gateway_routes import BackendProtocol, GatewayRoute, Upstream
-from cilia.xds.messages import FROM_SUPERVISOR, Message, digest, typed
-from cilia.xds.session import CLUSTER, ENDPOINTS, Key
+from cilia.envoy.xds.messages import FROM_SUPERVISOR, Message, digest, typed
+from cilia.envoy.xds.session import CLUSTER, ENDPOINTS, Key
 from services.gateway.resources import limits
 from services.gateway.resources.encoding import encode, encode_json
 from services.gateway.resources.environment import Endpoint, Environment, ServicePort

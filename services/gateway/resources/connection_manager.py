@@ -3,8 +3,8 @@
 from typing import Final
 
 from cilia.contracts.gateways import GatewayOptions
-from cilia.gateway.matching.paths import HIDDEN_PARENT
-from cilia.xds.messages import FROM_SUPERVISOR, Message, extension
+from cilia.envoy.xds.messages import FROM_SUPERVISOR, Message, extension
+from cilia.model.gateway.matching.paths import HIDDEN_PARENT
 from services.gateway.resources import limits
 from services.gateway.resources.denials import DENIAL_FILTER
 from services.gateway.resources.environment import Environment

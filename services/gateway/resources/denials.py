@@ -11,8 +11,8 @@ from functools import lru_cache
 from typing import Final
 
 from cilia.contracts.gateway_routes import Upstream
-from cilia.net.gateway_link import DeniedBackends, backends_key
-from cilia.xds.messages import Message, extension
+from cilia.envoy.gateway_link import DeniedBackends, backends_key
+from cilia.envoy.xds.messages import Message, extension
 from services.gateway.resources.encoding import encode_json
 
 CLIENTS_DIRECTORY: Final = "denials/clients"

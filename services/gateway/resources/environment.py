@@ -5,7 +5,7 @@ from dataclasses import dataclass, field
 from os.path import isfile
 from typing import Final
 
-from cilia.xds.messages import Message
+from cilia.envoy.xds.messages import Message
 
 ServicePort = tuple[str, int, bool]
 """A Service's ``namespace/name``, its port, and whether that is a UDP port."""

@@ -7,8 +7,8 @@ from msgspec.structs import replace
 
 from cilia.contracts.gateway_routes import Cors, Filters, HeaderChanges, Match, MatchType, PathChange, RequestRedirect
 from cilia.contracts.gateways import GatewayListener
-from cilia.gateway.matching.paths import matched_path
-from cilia.xds.messages import Message, extension
+from cilia.envoy.xds.messages import Message, extension
+from cilia.model.gateway.matching.paths import matched_path
 from services.gateway.resources.encoding import encode
 
 GRPC_WEB_FILTER: Final = extension("filters.http.grpc_web.v3.GrpcWeb") | {"disabled": True}

@@ -11,8 +11,8 @@ from functools import cached_property
 from typing import Final
 
 from cilia.contracts.gateway_routes import GatewayRoute
-from cilia.gateway.matching.hosts import best_pattern, covering_patterns, host_rank
-from cilia.xds.session import ROUTES
+from cilia.envoy.xds.session import ROUTES
+from cilia.model.gateway.matching.hosts import best_pattern, covering_patterns, host_rank
 from services.gateway.resources.encoding import embed, encode
 from services.gateway.resources.retries import RETRY_RESET
 from services.gateway.resources.routes import Entry, host_condition

@@ -6,11 +6,11 @@ from functools import cached_property
 
 from cilia.contracts.gateway_routes import BackendProtocol, GatewayRoute
 from cilia.contracts.gateways import GatewayListener, GatewayOptions, ListenerProtocol
-from cilia.gateway.matching.decision import HTTP_PROTOCOLS, TLS_PROTOCOLS
-from cilia.gateway.matching.hosts import best_pattern
-from cilia.gateway.matching.order import route_rank
-from cilia.xds.messages import Message
-from cilia.xds.session import ROUTES, Key
+from cilia.envoy.xds.messages import Message
+from cilia.envoy.xds.session import ROUTES, Key
+from cilia.model.gateway.matching.decision import HTTP_PROTOCOLS, TLS_PROTOCOLS
+from cilia.model.gateway.matching.hosts import best_pattern
+from cilia.model.gateway.matching.order import route_rank
 from services.gateway.resources import streams, tls
 from services.gateway.resources.clusters import Clusters, cluster_resources
 from services.gateway.resources.connection_manager import connection_manager

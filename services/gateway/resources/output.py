@@ -3,7 +3,7 @@
 from collections.abc import Hashable, Mapping
 from hashlib import sha256
 
-from cilia.xds.session import Key, Resource
+from cilia.envoy.xds.session import Key, Resource
 
 
 class Output:

@@ -3,9 +3,9 @@
 from collections.abc import Collection
 
 from cilia.contracts.gateways import ListenerProtocol
-from cilia.gateway.matching.decision import TLS_PROTOCOLS
-from cilia.gateway.matching.hosts import covering_patterns, misdirects_all_hosts
-from cilia.xds.session import LISTENER, ROUTES, Key
+from cilia.envoy.xds.session import LISTENER, ROUTES, Key
+from cilia.model.gateway.matching.decision import TLS_PROTOCOLS
+from cilia.model.gateway.matching.hosts import covering_patterns, misdirects_all_hosts
 from services.gateway.resources.hosts import route_table
 from services.gateway.resources.listeners import Context, Listener
 from services.gateway.resources.output import Output

@@ -3,7 +3,7 @@
 from typing import Final
 
 from cilia.contracts.gateway_routes import RouteRule
-from cilia.xds.messages import Message, extension
+from cilia.envoy.xds.messages import Message, extension
 
 DEFAULT_POLICY: Final[Message] = {
     "retry_on": "connect-failure,refused-stream,reset-before-request",  # The backend has processed nothing.

@@ -10,9 +10,9 @@ from typing import Final, NamedTuple
 
 from cilia.contracts.gateway_routes import BackendProtocol, Filters, GatewayRoute, Match, MatchType, RouteRule, Upstream
 from cilia.contracts.gateways import GatewayListener
-from cilia.gateway.matching.order import MatchRank, match_rank
-from cilia.gateway.matching.paths import matched_path
-from cilia.xds.messages import Message
+from cilia.envoy.xds.messages import Message
+from cilia.model.gateway.matching.order import MatchRank, match_rank
+from cilia.model.gateway.matching.paths import matched_path
 from services.gateway.resources.clusters import Clusters
 from services.gateway.resources.denials import Denials, route_guard
 from services.gateway.resources.encoding import encode, encode_json

@@ -9,8 +9,8 @@ from collections.abc import Sequence
 from typing import Final
 
 from cilia.contracts.gateways import GatewayOptions
-from cilia.xds.messages import Message, extension
-from cilia.xds.session import LISTENER
+from cilia.envoy.xds.messages import Message, extension
+from cilia.envoy.xds.session import LISTENER
 from services.gateway.resources import limits
 from services.gateway.resources.encoding import encode, encode_json
 from services.gateway.resources.startup import STAT_PREFIX

@@ -3,8 +3,8 @@
 from pathlib import Path
 from typing import Final
 
-from cilia.xds.messages import Message
-from cilia.xds.startup import CONNECTIONS, HEAP, base_bootstrap, resource_monitors
+from cilia.envoy.xds.messages import Message
+from cilia.envoy.xds.startup import CONNECTIONS, HEAP, base_bootstrap, resource_monitors
 
 STAT_PREFIX: Final = "gateway"
 """All listeners share their statistics, so that the number of series is constant."""

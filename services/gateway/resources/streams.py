@@ -5,7 +5,7 @@ from typing import Final
 
 from cilia.contracts.gateway_routes import GatewayRoute, RouteBackend, RouteRule
 from cilia.contracts.gateways import PROBE_PORT
-from cilia.xds.messages import FROM_SUPERVISOR, Message, typed
+from cilia.envoy.xds.messages import FROM_SUPERVISOR, Message, typed
 from services.gateway.resources import limits
 from services.gateway.resources.clusters import Clusters
 from services.gateway.resources.denials import Denials

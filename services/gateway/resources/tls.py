@@ -10,9 +10,9 @@ from typing import Final
 from cilia.contracts.gateway_routes import BackendTls
 from cilia.contracts.gateways import GatewayListener, ListenerProtocol
 from cilia.contracts.layer7 import SecretRef, TlsContext
-from cilia.proxy.credentials import BadSecret, terminating_credentials
-from cilia.xds.messages import FROM_SUPERVISOR, Message, extension
-from cilia.xds.session import SECRET, Key
+from cilia.envoy.xds.messages import FROM_SUPERVISOR, Message, extension
+from cilia.envoy.xds.session import SECRET, Key
+from cilia.model.http.credentials import BadSecret, terminating_credentials
 from services.gateway.resources.encoding import encode
 
 CLIENT_CERTIFICATE: Final = "client"

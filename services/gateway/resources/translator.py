@@ -6,9 +6,9 @@ from typing import Final
 
 from cilia.contracts.gateway_routes import GatewayRoute
 from cilia.contracts.gateways import GatewayListener, GatewayOptions, ListenerProtocol
-from cilia.gateway.matching.decision import HTTP_PROTOCOLS, Part
-from cilia.net.gateway_link import DeniedBackends, upstreams_of
-from cilia.xds.session import Key
+from cilia.envoy.gateway_link import DeniedBackends, upstreams_of
+from cilia.envoy.xds.session import Key
+from cilia.model.gateway.matching.decision import HTTP_PROTOCOLS, Part
 from services.gateway.resources.checks import check_route
 from services.gateway.resources.clusters import Clusters
 from services.gateway.resources.environment import Endpoint, Environment, ServicePort

@@ -1,7 +1,7 @@
 """Takes one replica that the agent has asked for, and runs ``cilia-gateway`` until it is stopped.
 
 The runner is root, and holds the replica's namespaces while the agent or the replica restarts. It
-reads nothing from the replica. :mod:`cilia.proxy.runner_files` describes its files.
+reads nothing from the replica. :mod:`cilia.envoy.runner_files` describes its files.
 """
 
 import argparse
@@ -18,8 +18,8 @@ from typing import Final
 
 import msgspec
 
-from cilia.net.readiness import readable
-from cilia.proxy.runner_files import NETNS_SOCKET, PROBLEM_FILE, RECORD_FILE, START_FILE, STOP_FILE, ReplicaRecord
+from cilia.envoy.runner_files import NETNS_SOCKET, PROBLEM_FILE, RECORD_FILE, START_FILE, STOP_FILE, ReplicaRecord
+from cilia.runtime.net.readiness import readable
 from services.gateway.runner.sandbox import PRIVATE_DIRECTORY, die_with_parent, enter_sandbox
 
 FIRST_USER: Final = 0x7000_0000

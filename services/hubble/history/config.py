@@ -5,7 +5,7 @@ from typing import Annotated, NamedTuple
 
 from msgspec import Meta, Struct
 
-from cilia.errors import check_setting
+from cilia.runtime.errors import check_setting
 
 
 class Retention(NamedTuple):

@@ -24,12 +24,12 @@ from typing import Any, Final, TypeVar
 
 import msgspec
 
-from cilia.concurrency.deadline import check_deadline
-from cilia.diagnostics.metrics import counter
-from cilia.diagnostics.recent import LastEvent
-from cilia.errors import Unavailable
-from cilia.files.disk import rename_damaged
-from cilia.files.formats import FORMAT_VERSION, UnsupportedFormat, check_format
+from cilia.runtime.concurrency.deadline import check_deadline
+from cilia.runtime.diagnostics.metrics import counter
+from cilia.runtime.diagnostics.recent import LastEvent
+from cilia.runtime.errors import Unavailable
+from cilia.runtime.files.disk import rename_damaged
+from cilia.runtime.files.formats import FORMAT_VERSION, UnsupportedFormat, check_format
 
 log = logging.getLogger(__name__)
 

@@ -19,14 +19,14 @@ import msgspec
 from nats.aio.msg import Msg
 
 from cilia.bus import Bus
-from cilia.concurrency.deadline import seconds_left
-from cilia.concurrency.notify import Wakeup
+from cilia.bus.rpc.calls import Calls, serve_alone
 from cilia.contracts.flow_events import HUBBLE_FLOWS, RecalledFlows, RecallFlows
 from cilia.contracts.messages import Message, ProblemCode
 from cilia.contracts.timeline import Coverage, ExplainAt, ListAt
-from cilia.errors import Refused, Unavailable
-from cilia.process.lifecycle import Loop
-from cilia.rpc.calls import Calls, serve_alone
+from cilia.runtime.concurrency.deadline import seconds_left
+from cilia.runtime.concurrency.notify import Wakeup
+from cilia.runtime.errors import Refused, Unavailable
+from cilia.runtime.process.lifecycle import Loop
 from services.hubble.history.database import FOREVER
 from services.hubble.history.flows.pages import merge_pages, with_downtime
 

@@ -11,14 +11,14 @@ from sqlite3 import Connection
 from typing import NamedTuple
 
 from cilia.bus import Bus
+from cilia.bus.rpc.calls import Calls
 from cilia.contracts.flow_events import HUBBLE_FLOWS, ObserveFlows, RecalledFlows, RecallFlows
 from cilia.contracts.timeline import Coverage, Span
-from cilia.diagnostics.metrics import Metrics
-from cilia.errors import Unavailable
-from cilia.policy.engine.options import Options
-from cilia.process.lifecycle import Loop
-from cilia.relay.recovery import observe_with_recovery
-from cilia.rpc.calls import Calls
+from cilia.flows.relay.recovery import observe_with_recovery
+from cilia.model.policy.engine.options import Options
+from cilia.runtime.diagnostics.metrics import Metrics
+from cilia.runtime.errors import Unavailable
+from cilia.runtime.process.lifecycle import Loop
 from services.hubble.history.config import HistoryConfig
 from services.hubble.history.database import FOREVER, Database
 from services.hubble.history.flows.archive import FlowArchive

@@ -6,10 +6,10 @@ from urllib.parse import urlsplit
 
 from msgspec import Struct, json
 
-from cilia.configuration.config import Secret
 from cilia.contracts.flow_events import FlowFilter, ObserveFlows
-from cilia.errors import BadConfig
 from cilia.flows.selection import Selection, size_problem
+from cilia.runtime.configuration.config import Secret
+from cilia.runtime.errors import BadConfig
 
 
 class OtlpConfig(Struct, frozen=True, kw_only=True):

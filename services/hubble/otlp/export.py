@@ -16,15 +16,15 @@ from google.protobuf.message import DecodeError
 from opentelemetry.proto.collector.logs.v1.logs_service_pb2 import ExportLogsServiceResponse
 
 from cilia.bus import Bus
-from cilia.concurrency.backoff import Backoff
-from cilia.concurrency.time_slice import TimeSlice
 from cilia.contracts.flow_events import Flow
-from cilia.diagnostics.metrics import Metrics, counter
-from cilia.diagnostics.recent import LastEvent
-from cilia.net.causes import describe_failure
-from cilia.net.http_response import AbortingResponse
-from cilia.relay.live import Backlog
-from cilia.relay.recovery import observe_with_recovery
+from cilia.flows.relay.live import Backlog
+from cilia.flows.relay.recovery import observe_with_recovery
+from cilia.runtime.concurrency.backoff import Backoff
+from cilia.runtime.concurrency.time_slice import TimeSlice
+from cilia.runtime.diagnostics.metrics import Metrics, counter
+from cilia.runtime.diagnostics.recent import LastEvent
+from cilia.runtime.net.causes import describe_failure
+from cilia.runtime.net.http_response import AbortingResponse
 from services.hubble.otlp.config import OtlpConfig
 from services.hubble.otlp.records import encode_request, to_log_record
 

@@ -10,10 +10,10 @@ from opentelemetry.proto.logs.v1.logs_pb2 import SEVERITY_NUMBER_INFO, SEVERITY_
 from cilia.contracts.flow_events import HTTP, Flow, FlowVerdict, HttpDetails
 from cilia.contracts.names import in_cluster, workload_of
 from cilia.contracts.protocols import TRANSPORTS
+from cilia.flows.hubble.dns import summary_of
+from cilia.flows.hubble.events import main_event
+from cilia.flows.hubble.http import http_summary
 from cilia.flows.selection import ends_of
-from cilia.hubble.dns import summary_of
-from cilia.hubble.events import main_event
-from cilia.hubble.http import http_summary
 
 EVENT: Final = "cilia.flow"
 MAX_BYTES: Final = 24 << 10

@@ -17,8 +17,8 @@ from urllib.parse import urlsplit
 from aiohttp import web
 
 from cilia.contracts.principals import HUBBLE_HOST
-from cilia.errors import BadConfig
-from cilia.files.encoding import BadEncoding, decode_text
+from cilia.runtime.errors import BadConfig
+from cilia.runtime.files.encoding import BadEncoding, decode_text
 from services.hubble.clients import Clients
 from services.hubble.web.config import WebConfig
 

@@ -10,7 +10,7 @@ from aiohttp import web
 from aiohttp.typedefs import Handler
 
 from cilia.client.problems import INPUT_ERRORS, describe_problem
-from cilia.errors import BadInput, Refused, Unavailable
+from cilia.runtime.errors import BadInput, Refused, Unavailable
 from services.hubble.web.feed import UpdateFeed
 from services.hubble.web.messages import Question, Update
 from services.hubble.web.overview import OverviewCache

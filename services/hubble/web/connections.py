@@ -18,8 +18,8 @@ from cilia.contracts.flow_events import Flow, FlowKind, FlowVerdict
 from cilia.contracts.identities import is_pod
 from cilia.contracts.ids import Identity
 from cilia.contracts.labels import cluster_in
+from cilia.envoy.access_log import ENVOY_PORTS
 from cilia.flows.traffic import continues_to_pod
-from cilia.proxy.access_log import ENVOY_PORTS
 
 MAX_CONNECTIONS: Final = 4096
 WAIT_SECONDS: Final = 0.5

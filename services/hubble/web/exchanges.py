@@ -14,8 +14,8 @@ from msgspec.structs import replace
 from cilia.client.flows.descriptions import rcode_name
 from cilia.contracts.direction import Direction
 from cilia.contracts.flow_events import DNS, HTTP, TLS, Flow
-from cilia.dns.message import Rcode
 from cilia.flows.selection import swap_ends
+from cilia.model.dns.message import Rcode
 from services.hubble.web.connections import (
     MAX_CONNECTIONS,
     Connection,

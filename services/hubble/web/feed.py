@@ -11,17 +11,17 @@ from msgspec.structs import replace
 
 from cilia.client.flows.recorded import as_event
 from cilia.client.session import Session
-from cilia.concurrency.notify import Wakeup
-from cilia.concurrency.time_slice import TimeSlice
 from cilia.contracts.flow_events import Flow, FlowFilter, ObserveFlows, PeerFilter
 from cilia.contracts.flows import RECORDER_FLOWS, ListFlows
 from cilia.contracts.names import is_label
-from cilia.errors import Refused, Unavailable
+from cilia.flows.relay.node_statuses import read_namespaces
+from cilia.flows.relay.notifications import Item, LiveStart
+from cilia.flows.relay.query import FlowQuery
+from cilia.flows.relay.relay import Relay
 from cilia.flows.selection import Selection
-from cilia.relay.node_statuses import read_namespaces
-from cilia.relay.notifications import Item, LiveStart
-from cilia.relay.query import FlowQuery
-from cilia.relay.relay import Relay
+from cilia.runtime.concurrency.notify import Wakeup
+from cilia.runtime.concurrency.time_slice import TimeSlice
+from cilia.runtime.errors import Refused, Unavailable
 from services.hubble.web.connections import RETRY_NS, WAIT_SECONDS, ends_key, is_attempt, may_be_from_envoy
 from services.hubble.web.joined_view import JoinedView
 from services.hubble.web.messages import Row, Update

@@ -9,12 +9,12 @@ from cilia.client.session import Session
 from cilia.client.status.evaluation import evaluate_status
 from cilia.client.status.report import Level, StatusReport
 from cilia.client.status.responses import REPLY_SECONDS, collect_status
-from cilia.concurrency.notify import Broadcast, Wakeup
 from cilia.contracts.agent import AgentState, AgentStatus
 from cilia.contracts.ids import NodeName, Revision
 from cilia.contracts.node_health import WHOLE_ROW, PeerHealth, Reachability
 from cilia.contracts.realisation import POLICY_WAIT, Realised, WaitRealised
-from cilia.errors import Failure, Refused, Unavailable
+from cilia.runtime.concurrency.notify import Broadcast, Wakeup
+from cilia.runtime.errors import Failure, Refused, Unavailable
 from services.hubble.web.messages import NodeRow, Overview, Path
 
 MAX_ROWS: Final = 32

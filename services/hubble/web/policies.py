@@ -18,8 +18,8 @@ from cilia.contracts.http_requests import HttpRequest
 from cilia.contracts.messages import Empty
 from cilia.contracts.tables import POLICIES, policy_name, policy_object_key
 from cilia.contracts.timeline import HUBBLE_POLICIES_AT, HUBBLE_TIMELINE, HUBBLE_VERDICT_AT, ExplainAt, ListAt
-from cilia.errors import BadInput, Refused, Unavailable, Unknown
-from cilia.policy.stored.recovery import decode_document
+from cilia.model.policy.stored.recovery import decode_document
+from cilia.runtime.errors import BadInput, Refused, Unavailable, Unknown
 from services.hubble.web.messages import Change, Citation, Explanation, Question, Ruling, Timeline
 
 MAX_DOCUMENTS: Final = 16

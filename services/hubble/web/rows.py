@@ -20,11 +20,11 @@ from cilia.client.flows.descriptions import (
 from cilia.contracts.flow_events import TLS, Flow, FlowKind, FlowVerdict
 from cilia.contracts.protocols import TRANSPORTS
 from cilia.contracts.tables import policy_name
+from cilia.envoy.access_log import MAX_PATH
 from cilia.flows.conditions import policies_of
+from cilia.flows.hubble.events import events_of
 from cilia.flows.selection import FlowEnd
 from cilia.flows.traffic import named_pair_of
-from cilia.hubble.events import events_of
-from cilia.proxy.access_log import MAX_PATH
 from services.hubble.web.messages import Decision, Party, Question, Row
 
 MAX_TEXT_LENGTH: Final = 400

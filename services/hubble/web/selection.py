@@ -12,8 +12,8 @@ from cilia.client.flows.filters import Term, add_filter_options, term_values, wa
 from cilia.contracts.flow_events import LAYERS, FlowFilter, ObserveFlows
 from cilia.contracts.names import TEXT_IN_WORDS, is_label, is_text, suggest
 from cilia.contracts.times import parse_rfc3339
-from cilia.errors import BadInput
 from cilia.flows.selection import size_problem
+from cilia.runtime.errors import BadInput
 
 RECORDED_FILTERS: Final = (
     "cluster",

@@ -16,11 +16,11 @@ from aiohttp.typedefs import Handler
 
 from cilia.bus import BusConfig
 from cilia.client.session import Session
-from cilia.errors import BadConfig
-from cilia.net.listener import accept, listen
-from cilia.net.tls import Credentials
-from cilia.process.lifecycle import Loop
-from cilia.relay.relay import Relay
+from cilia.flows.relay.relay import Relay
+from cilia.runtime.errors import BadConfig
+from cilia.runtime.net.listener import accept, listen
+from cilia.runtime.net.tls import Credentials
+from cilia.runtime.process.lifecycle import Loop
 from services.hubble.clients import Clients
 from services.hubble.web.access import HEADERS, AccessGuard, read_token
 from services.hubble.web.api import Api

@@ -13,8 +13,17 @@ from msgspec import json
 from cilia.client.formatting import join_few
 from cilia.contracts.flow_events import Flow, FlowKind
 from cilia.contracts.ids import NodeName
+from cilia.flows.relay.notifications import (
+    Caveat,
+    HistoryLimit,
+    Item,
+    LiveStart,
+    Loss,
+    LossCause,
+    NodeChange,
+    NodeState,
+)
 from cilia.flows.traffic import Pair, TrafficCounter
-from cilia.relay.notifications import Caveat, HistoryLimit, Item, LiveStart, Loss, LossCause, NodeChange, NodeState
 from services.hubble.web.links import MAX_LINKS, ServiceMapLinks
 from services.hubble.web.messages import Update, Volume
 from services.hubble.web.rows import row_of

@@ -2,11 +2,11 @@
 
 import msgspec
 
-from cilia.concurrency.notify import Wakeup
 from cilia.contracts.encryption import Plan, Progress
 from cilia.contracts.ids import NodeName
 from cilia.contracts.keys import Keys
 from cilia.contracts.tables import Node
+from cilia.runtime.concurrency.notify import Wakeup
 
 
 def read_plan(value: bytes) -> Plan:

@@ -21,14 +21,14 @@ from typing import Final
 from msgspec.structs import replace
 
 from cilia.bus import Bus
+from cilia.bus.rpc.calls import serve_alone
 from cilia.contracts.encryption import IPAM_ENCRYPTION_STATUS, EncryptionStatus, Plan, Progress, Step, Straggler
 from cilia.contracts.ids import NodeName
 from cilia.contracts.mesh import cluster_of
 from cilia.contracts.messages import Empty
-from cilia.diagnostics.metrics import Metrics, Series
-from cilia.errors import Refused, Unavailable
-from cilia.kvstore import Compare
-from cilia.rpc.calls import serve_alone
+from cilia.runtime.diagnostics.metrics import Metrics, Series
+from cilia.runtime.errors import Refused, Unavailable
+from cilia.store.kvstore import Compare
 from services.ipam.cache import IpamCache
 from services.ipam.encryption import lockstep, steps
 from services.ipam.encryption.poller import Poller

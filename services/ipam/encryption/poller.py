@@ -5,12 +5,12 @@ from collections.abc import Set
 from typing import Final
 
 from cilia.bus import Bus
-from cilia.concurrency.backoff import Backoff
 from cilia.contracts.agent import AGENT_STATUS
 from cilia.contracts.encryption import AGENT_ENCRYPTION_SYNC, NodeEncryption, Phase, Plan, Step, SyncEncryption
 from cilia.contracts.ids import NodeName
 from cilia.contracts.messages import Empty
-from cilia.errors import NoResponders, Refused, Unavailable
+from cilia.runtime.concurrency.backoff import Backoff
+from cilia.runtime.errors import NoResponders, Refused, Unavailable
 from services.ipam.cache import IpamCache
 
 CONCURRENCY: Final = 256

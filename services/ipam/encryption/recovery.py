@@ -15,13 +15,13 @@ from typing import Final
 from msgspec.structs import replace
 
 from cilia.bus import Bus
-from cilia.concurrency.backoff import Backoff
 from cilia.contracts.agent import AGENT_STATUS
 from cilia.contracts.encryption import AGENT_ENCRYPTION_PLAN, TARGETS, Phase, Plan, Step, strongest, weakest
 from cilia.contracts.ids import NodeName
 from cilia.contracts.ipam import RegisterNode
 from cilia.contracts.messages import Empty
-from cilia.errors import NoResponders, Refused, TooContended, Unavailable
+from cilia.runtime.concurrency.backoff import Backoff
+from cilia.runtime.errors import NoResponders, Refused, TooContended, Unavailable
 from services.ipam.cache import IpamCache
 from services.ipam.encryption import steps
 from services.ipam.encryption.settings import Settings

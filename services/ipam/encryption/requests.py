@@ -7,14 +7,14 @@ from dataclasses import dataclass
 
 from msgspec.structs import replace
 
+from cilia.bus.rpc.calls import Calls
 from cilia.contracts import encryption
 from cilia.contracts.encryption import TARGETS, ChangeEncryption, Phase, Plan, PublishKeys, key_problem
 from cilia.contracts.ids import NodeName
 from cilia.contracts.mesh import cluster_of
 from cilia.contracts.messages import Problem, ProblemCode
 from cilia.contracts.tables import Node, WireguardKey
-from cilia.errors import Refused, TooContended
-from cilia.rpc.calls import Calls
+from cilia.runtime.errors import Refused, TooContended
 from services.ipam.deleted_addresses import read_deleted
 from services.ipam.encryption import steps
 from services.ipam.encryption.recovery import Recovery
@@ -35,7 +35,7 @@ class EncryptionRequests:
 
     @property
     def calls(self) -> Calls:
-        """The request handlers by name, for :func:`cilia.rpc.calls.serve`."""
+        """The request handlers by name, for :func:`cilia.bus.rpc.calls.serve`."""
         return {
             **encryption.IPAM_ENCRYPTION_KEYS.handled_by(self.publish_keys),
             **encryption.IPAM_ENCRYPTION_DELETED.handled_by(self.list_deleted),

@@ -8,7 +8,7 @@ from urllib.parse import urlsplit
 from msgspec.structs import replace
 
 from cilia.contracts.encryption import DEFAULT_PORT, MAX_EXEMPT_PORTS, Phase, Plan
-from cilia.errors import BadConfig
+from cilia.runtime.errors import BadConfig
 from services.ipam.config import Config
 from services.ipam.encryption.steps import Stamp, new_version, with_order, with_target
 

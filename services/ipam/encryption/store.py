@@ -17,8 +17,8 @@ import msgspec
 
 from cilia.contracts.encryption import Plan, Straggler
 from cilia.contracts.keys import Keys
-from cilia.errors import Unavailable
-from cilia.kvstore import Compare, Etcd, Txn, absent, absent_prefix, put, unchanged
+from cilia.runtime.errors import Unavailable
+from cilia.store.kvstore import Compare, Etcd, Txn, absent, absent_prefix, put, unchanged
 from services.ipam.cache import read_node
 from services.ipam.encryption.cache import read_plan
 from services.ipam.encryption.settings import Settings

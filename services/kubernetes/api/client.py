@@ -10,8 +10,8 @@ from typing import Final, TypeVar
 import aiohttp
 import msgspec
 
-from cilia.errors import BadConfig
-from cilia.net.http_response import AbortingResponse
+from cilia.runtime.errors import BadConfig
+from cilia.runtime.net.http_response import AbortingResponse
 from services.kubernetes.api.config import ApiConfig
 from services.kubernetes.api.credentials import Credentials, read_credentials
 from services.kubernetes.api.errors import ApiUnreachable, LeadershipLost, NotFound, ResponseTruncated, error_of

@@ -6,7 +6,7 @@ from urllib.parse import urlsplit
 
 from msgspec import Struct
 
-from cilia.errors import BadConfig
+from cilia.runtime.errors import BadConfig
 
 
 class ApiConfig(Struct, frozen=True, kw_only=True):

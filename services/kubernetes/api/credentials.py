@@ -7,7 +7,7 @@ from importlib import import_module
 from pathlib import Path
 from typing import Final
 
-from cilia.errors import BadConfig
+from cilia.runtime.errors import BadConfig
 from services.kubernetes.api.config import ApiConfig, check_url
 
 SERVICE_NAME: Final = "kubernetes.default.svc"

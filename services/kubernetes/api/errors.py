@@ -15,7 +15,7 @@
 from http import HTTPStatus
 from typing import Final
 
-from cilia.errors import Unavailable
+from cilia.runtime.errors import Unavailable
 from services.kubernetes.api.objects import Status
 
 SERVER_NAME: Final = "the API server"

@@ -10,7 +10,7 @@ from kubernetes_asyncio.client.configuration import Configuration
 from kubernetes_asyncio.config.config_exception import ConfigException
 from kubernetes_asyncio.config.kube_config import load_kube_config
 
-from cilia.errors import BadConfig
+from cilia.runtime.errors import BadConfig
 
 
 async def read_kubeconfig(path: str) -> tuple[Configuration, ssl.SSLContext]:

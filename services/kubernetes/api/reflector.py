@@ -20,10 +20,10 @@ import aiohttp
 import msgspec
 from msgspec import Raw
 
-from cilia.concurrency.backoff import Backoff
-from cilia.concurrency.split_dict import SplitDict
-from cilia.concurrency.time_slice import TimeSlice
-from cilia.errors import Unavailable
+from cilia.runtime.concurrency.backoff import Backoff
+from cilia.runtime.concurrency.split_dict import SplitDict
+from cilia.runtime.concurrency.time_slice import TimeSlice
+from cilia.runtime.errors import Unavailable
 from services.kubernetes.api.client import JSON, Client, Request
 from services.kubernetes.api.errors import ApiUnreachable, Expired, ResponseTruncated, error_of
 from services.kubernetes.api.objects import Metadata, Object, Page, Part, Status, WatchEvent

@@ -6,7 +6,7 @@ from socket import SOCK_STREAM
 from typing import Final
 from urllib.parse import urlsplit
 
-from cilia.net.dial import dial_first
+from cilia.runtime.net.dial import dial_first
 from services.kubernetes.api.credentials import SERVICE_NAME, Credentials
 from services.kubernetes.api.errors import ApiUnreachable
 

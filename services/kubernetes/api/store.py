@@ -7,7 +7,7 @@ from collections.abc import Callable, Iterator, Mapping
 from contextlib import contextmanager
 from typing import Generic, TypeVar
 
-from cilia.concurrency.split_dict import SplitDict
+from cilia.runtime.concurrency.split_dict import SplitDict
 
 T = TypeVar("T")
 

@@ -11,13 +11,13 @@ from typing import Final
 from msgspec import Struct
 from msgspec.structs import replace
 
-from cilia.concurrency.backoff import Backoff
 from cilia.contracts.keys import Keys
 from cilia.contracts.principals import Role
-from cilia.diagnostics.logs import LogConfig
-from cilia.errors import Failure, Unavailable
-from cilia.kvstore import EtcdConfig, KvstoreError, connect_kvstore
-from cilia.process.lifecycle import run_service, stop_on_signals, supervise
+from cilia.runtime.concurrency.backoff import Backoff
+from cilia.runtime.diagnostics.logs import LogConfig
+from cilia.runtime.errors import Failure, Unavailable
+from cilia.runtime.process.lifecycle import run_service, stop_on_signals, supervise
+from cilia.store.kvstore import EtcdConfig, KvstoreError, connect_kvstore
 from services.kubernetes.archive.copier import Copier
 from services.kubernetes.archive.volume import Volume
 

@@ -13,10 +13,10 @@ from cilia.contracts.history import PolicyRevision
 from cilia.contracts.ids import REVISIONS
 from cilia.contracts.keys import Keys, RecordSummary
 from cilia.contracts.saved_state import earlier_flows
-from cilia.errors import Unavailable
-from cilia.kvstore import Changes, Etcd, Reset, replicate
-from cilia.replica.history import encode_change, is_portable, portable_entry
-from cilia.replica.marks import Marks, Step
+from cilia.runtime.errors import Unavailable
+from cilia.store.kvstore import Changes, Etcd, Reset, replicate
+from cilia.store.replica.history import encode_change, is_portable, portable_entry
+from cilia.store.replica.marks import Marks, Step
 from services.kubernetes.archive.policies import find_missing_steps, read_documents, users_steps
 from services.kubernetes.archive.volume import Origin, Volume
 

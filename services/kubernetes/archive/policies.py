@@ -12,8 +12,8 @@ from cilia.contracts.history import PolicyStep
 from cilia.contracts.keys import Keys
 from cilia.contracts.origins import is_imported
 from cilia.contracts.tables import PolicyObject
-from cilia.kvstore import Etcd, Record
-from cilia.replica.history import is_portable, show_row
+from cilia.store.kvstore import Etcd, Record
+from cilia.store.replica.history import is_portable, show_row
 
 
 async def read_documents(etcd: Etcd, keys: Keys, revision: int) -> dict[str, str]:

@@ -6,9 +6,9 @@ from typing import Any, Final
 
 from msgspec.structs import replace
 
-from cilia.concurrency.time_slice import TimeSlice
 from cilia.contracts import tables
 from cilia.contracts.ids import Identity
+from cilia.runtime.concurrency.time_slice import TimeSlice
 from services.kubernetes.api.reflector import Reflector
 from services.kubernetes.api.store import Store
 from services.kubernetes.cilium.identities import CiliumIdentities, cilium_labels

@@ -10,7 +10,7 @@ from collections.abc import Callable, Iterable
 from typing import Final
 
 from cilia.contracts.labels import CLUSTER, DEFAULT_SOURCE, NAMESPACE, Label
-from cilia.errors import Unavailable
+from cilia.runtime.errors import Unavailable
 from services.kubernetes.api.reflector import Reflector
 from services.kubernetes.api.writer import Writer
 from services.kubernetes.cilium.objects import CiliumIdentity, SecurityLabels

@@ -11,14 +11,14 @@ from typing import Any, Final
 
 from msgspec.structs import replace
 
-from cilia.concurrency.time_slice import TimeSlice
 from cilia.contracts import tables
 from cilia.contracts.identity_service import IDENTITY_PUBLISH, IDENTITY_WITHDRAW, PublishEndpoint, WithdrawEndpoint
 from cilia.contracts.ids import EndpointId, Identity, Incarnation
 from cilia.contracts.keys import Keys
 from cilia.contracts.labels import NAME_OF_NAMESPACE, BadLabel, security_labels
 from cilia.contracts.messages import ProblemCode
-from cilia.errors import Refused
+from cilia.runtime.concurrency.time_slice import TimeSlice
+from cilia.runtime.errors import Refused
 from services.kubernetes.api.store import Store
 from services.kubernetes.cilium.objects import CiliumEndpoint
 from services.kubernetes.term import Term

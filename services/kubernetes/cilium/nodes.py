@@ -11,7 +11,7 @@ from cilia.contracts import tables
 from cilia.contracts.ipam import IPAM_REGISTER, IPAM_UNREGISTER, RegisterNode, UnregisterNode
 from cilia.contracts.migration import NETWORK_LABEL, NodeNetwork
 from cilia.contracts.names import node_name
-from cilia.errors import Refused
+from cilia.runtime.errors import Refused
 from services.kubernetes.api.reflector import Reflector
 from services.kubernetes.api.store import Store
 from services.kubernetes.cilium_node import ROUTER, CiliumNode, NodeAddress

@@ -9,8 +9,8 @@ from cilia.contracts import tables
 from cilia.contracts.keys import Keys
 from cilia.contracts.messages import Empty
 from cilia.contracts.migration import CILIUM_ENDPOINT_SECONDS, AwaitCiliumEndpoint
-from cilia.errors import Unavailable
-from cilia.process.lifecycle import Loop
+from cilia.runtime.errors import Unavailable
+from cilia.runtime.process.lifecycle import Loop
 from services.kubernetes.api.reflector import Reflector
 from services.kubernetes.api.resources import CILIUM_ENDPOINTS, CILIUM_IDENTITIES
 from services.kubernetes.cilium.exports import PodExports

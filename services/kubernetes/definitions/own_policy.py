@@ -11,8 +11,8 @@ from collections.abc import Sequence
 from contextlib import suppress
 from typing import Final
 
-from cilia.concurrency.backoff import Backoff
-from cilia.errors import Unavailable
+from cilia.runtime.concurrency.backoff import Backoff
+from cilia.runtime.errors import Unavailable
 from services.kubernetes.api.client import Request
 from services.kubernetes.api.errors import NotFound
 from services.kubernetes.api.objects import Metadata, Object, Part

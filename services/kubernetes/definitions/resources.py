@@ -5,9 +5,8 @@ from dataclasses import dataclass
 from typing import Any, Final
 
 from cilia.contracts.kinds import KINDS, Kind
-from cilia.gateway.parsing.classes import CONFIG_SCHEMA
-from cilia.policy.language.formats import load_format
-from cilia.policy.language.schemas.blocks import (
+from cilia.manifests.formats import load_format
+from cilia.manifests.schemas import (
     TEXT,
     Schema,
     choice,
@@ -17,7 +16,8 @@ from cilia.policy.language.schemas.blocks import (
     open_mapping,
     with_cel_rules,
 )
-from cilia.policy.language.schemas.selectors import SELECTOR
+from cilia.model.gateway.parsing.classes import CONFIG_SCHEMA
+from cilia.model.policy.language.schemas.selectors import SELECTOR
 
 EDITION: Final = 5
 """The version of these CRDs. Raise it with each change, so that installed CRDs are replaced."""

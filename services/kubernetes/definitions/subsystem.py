@@ -8,8 +8,8 @@ import asyncio
 import logging
 from typing import Final
 
-from cilia.concurrency.backoff import Backoff
-from cilia.errors import Unavailable
+from cilia.runtime.concurrency.backoff import Backoff
+from cilia.runtime.errors import Unavailable
 from services.kubernetes.api import resources
 from services.kubernetes.api.client import Request
 from services.kubernetes.api.errors import NotFound

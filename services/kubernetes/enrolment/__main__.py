@@ -2,9 +2,9 @@
 
 from signal import SIGINT, SIGTERM
 
-from cilia.diagnostics.health import serve_health
-from cilia.diagnostics.metrics import Metrics, add_process_metrics
-from cilia.process.lifecycle import run_service, stop_on_signals, supervise
+from cilia.runtime.diagnostics.health import serve_health
+from cilia.runtime.diagnostics.metrics import Metrics, add_process_metrics
+from cilia.runtime.process.lifecycle import run_service, stop_on_signals, supervise
 from services.kubernetes.api.client import connect_api
 from services.kubernetes.enrolment.config import Config
 from services.kubernetes.enrolment.issuer import Issuer

@@ -1,14 +1,14 @@
-"""Runs :mod:`cilia.pki.applicant` as a process next to each agent, with fixed issuers."""
+"""Runs :mod:`cilia.runtime.pki.applicant` as a process next to each agent, with fixed issuers."""
 
 from pathlib import Path
 from signal import SIGINT, SIGTERM
 
 from msgspec import Struct
 
-from cilia.concurrency.notify import Broadcast
-from cilia.diagnostics.logs import LogConfig
-from cilia.pki.applicant import Applicant
-from cilia.process.lifecycle import run_service, stop_on_signals, supervise
+from cilia.runtime.concurrency.notify import Broadcast
+from cilia.runtime.diagnostics.logs import LogConfig
+from cilia.runtime.pki.applicant import Applicant
+from cilia.runtime.process.lifecycle import run_service, stop_on_signals, supervise
 
 
 class Config(Struct, frozen=True, kw_only=True):

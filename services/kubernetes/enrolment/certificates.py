@@ -8,8 +8,8 @@ from datetime import datetime
 from cryptography.x509 import ExtensionNotFound
 
 from cilia.contracts.principals import SERVERS, Principal
-from cilia.net.tls import CA_FILE, CERTIFICATE, KEY
-from cilia.pki.authority import LIFETIME, CertInfo, IssuedCert, expiry, issue, key_id, read_certificate
+from cilia.runtime.net.tls import CA_FILE, CERTIFICATE, KEY
+from cilia.runtime.pki.authority import LIFETIME, CertInfo, IssuedCert, expiry, issue, key_id, read_certificate
 
 Files = Mapping[str, bytes]
 """Content of a Secret or a directory, by name."""

@@ -4,8 +4,8 @@ from pathlib import Path
 
 from msgspec import Struct
 
-from cilia.diagnostics.logs import LogConfig
-from cilia.diagnostics.metrics_tls import MetricsTls
+from cilia.runtime.diagnostics.logs import LogConfig
+from cilia.runtime.diagnostics.metrics_tls import MetricsTls
 from services.kubernetes.api.config import ApiConfig
 
 

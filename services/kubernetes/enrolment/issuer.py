@@ -13,16 +13,16 @@ from typing import Final
 
 import msgspec
 
-from cilia.concurrency.backoff import Backoff
-from cilia.concurrency.notify import Wakeup
 from cilia.contracts.principals import SERVERS, Principal, Role
 from cilia.contracts.subjects import Subjects
-from cilia.errors import Unavailable
-from cilia.files.disk import replace_file
-from cilia.kvstore import EtcdConfig
-from cilia.kvstore.errors import KvstoreError
-from cilia.kvstore.users import enforce_permissions
-from cilia.pki.directory import NATS_CONFIG, nats_config
+from cilia.runtime.concurrency.backoff import Backoff
+from cilia.runtime.concurrency.notify import Wakeup
+from cilia.runtime.errors import Unavailable
+from cilia.runtime.files.disk import replace_file
+from cilia.runtime.pki.directory import NATS_CONFIG, nats_config
+from cilia.store.kvstore import EtcdConfig
+from cilia.store.kvstore.errors import KvstoreError
+from cilia.store.kvstore.users import enforce_permissions
 from services.kubernetes.api.client import Client
 from services.kubernetes.api.reflector import Reflector
 from services.kubernetes.api.resources import NODES

@@ -15,8 +15,8 @@ from aiohttp import web
 
 from cilia.contracts.installation import ENROLMENT_PATH
 from cilia.contracts.principals import Role
-from cilia.errors import Unavailable
-from cilia.net.tls import Credentials
+from cilia.runtime.errors import Unavailable
+from cilia.runtime.net.tls import Credentials
 from services.kubernetes.api.client import Client, Request
 from services.kubernetes.api.objects import Part
 from services.kubernetes.api.resources import Resource

@@ -24,11 +24,11 @@ from cilia.contracts.installation import (
     URLS_KEY,
 )
 from cilia.contracts.principals import ELECTED, Principal, Role
-from cilia.errors import BadConfig
-from cilia.net.tls import CA_FILE, CERTIFICATE
-from cilia.pki.authority import IssuedCert, make_authority, read_certificate
-from cilia.pki.sealing import KEY_HOLDERS, SECRETS_KEY, make_key
-from cilia.pki.secret import AUTHORITY_NAMES, extra_authority
+from cilia.runtime.errors import BadConfig
+from cilia.runtime.net.tls import CA_FILE, CERTIFICATE
+from cilia.runtime.pki.authority import IssuedCert, make_authority, read_certificate
+from cilia.runtime.pki.sealing import KEY_HOLDERS, SECRETS_KEY, make_key
+from cilia.runtime.pki.secret import AUTHORITY_NAMES, extra_authority
 from services.kubernetes.api.client import Client, Request
 from services.kubernetes.api.errors import Conflict, NotFound, Rejected
 from services.kubernetes.api.objects import Metadata, Part

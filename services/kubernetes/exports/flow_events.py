@@ -13,7 +13,7 @@ from itertools import islice
 from typing import Final
 
 from cilia.contracts.flow_events import FlowFilter, ObserveFlows
-from cilia.relay.live import Backlog, observe
+from cilia.flows.relay.live import Backlog, observe
 from services.kubernetes.api.objects import Metadata
 from services.kubernetes.api.resources import PODS
 from services.kubernetes.events import Events

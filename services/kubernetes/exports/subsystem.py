@@ -11,10 +11,10 @@ from functools import partial
 from typing import Any, Final
 
 from cilia.bus import Bus
-from cilia.concurrency.time_slice import TimeSlice
 from cilia.contracts import tables
 from cilia.contracts.names import node_name
-from cilia.process.lifecycle import Loop
+from cilia.runtime.concurrency.time_slice import TimeSlice
+from cilia.runtime.process.lifecycle import Loop
 from services.kubernetes.api.reflector import Reflector
 from services.kubernetes.api.resources import CILIUM_ENDPOINTS, CILIUM_IDENTITIES, CILIUM_NODES
 from services.kubernetes.api.store import Store

@@ -3,7 +3,7 @@
 from contextlib import suppress
 from typing import Final
 
-from cilia.balancing.backends import SERVICE_NAME
+from cilia.model.balancing.backends import SERVICE_NAME
 from services.kubernetes.api.client import Request
 from services.kubernetes.api.errors import NotFound
 from services.kubernetes.api.resources import ENDPOINT_SLICES, Resource

@@ -8,10 +8,10 @@ import json
 from contextlib import suppress
 from typing import Final
 
-from cilia.concurrency.notify import Wakeup
 from cilia.contracts.gateways import CONTROLLER_NAME
-from cilia.errors import Unavailable
-from cilia.gateway.inputs import CLASS_NAME, INGRESS_CONTROLLER
+from cilia.model.gateway.inputs import CLASS_NAME, INGRESS_CONTROLLER
+from cilia.runtime.concurrency.notify import Wakeup
+from cilia.runtime.errors import Unavailable
 from services.kubernetes.api.client import Request
 from services.kubernetes.api.errors import Conflict
 from services.kubernetes.api.objects import Object

@@ -9,7 +9,7 @@ from msgspec.structs import replace
 
 from cilia.contracts.announcements import Condition
 from cilia.contracts.gateways import CONTROLLER_NAME, GatewayObjectStatus, ParentStatus
-from cilia.gateway.features import SUPPORTED_FEATURES
+from cilia.model.gateway.features import SUPPORTED_FEATURES
 from services.kubernetes.gateways.manifests import Failure
 from services.kubernetes.gateways.merging import Json
 from services.kubernetes.gateways.ownership import GROUP, Reference

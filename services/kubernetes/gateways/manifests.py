@@ -8,10 +8,10 @@ import json
 from collections.abc import Iterable, Iterator, Sequence
 from typing import Final, NamedTuple
 
-from cilia.balancing.backends import SERVICE_NAME
 from cilia.contracts.gateways import GATEWAY_ANNOTATION, GATEWAY_NAME_LABEL, PROBE_PORT, GatewayWorkload, gateway_shard
 from cilia.contracts.kinds import kind_of
-from cilia.gateway.resolution.workloads import shorten
+from cilia.model.balancing.backends import SERVICE_NAME
+from cilia.model.gateway.resolution.workloads import shorten
 from services.kubernetes.api.objects import Metadata
 from services.kubernetes.api.resources import Resource
 from services.kubernetes.config import GatewaysConfig

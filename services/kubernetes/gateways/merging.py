@@ -6,7 +6,7 @@ Fields that the API server or other controllers have added stay.
 import json
 from typing import Any
 
-from cilia.policy.language.objects import write_json
+from cilia.manifests.objects import write_json
 from services.kubernetes.imports.services import APPLIED
 
 Json = dict[str, Any]

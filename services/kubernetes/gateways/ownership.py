@@ -10,7 +10,7 @@ import msgspec
 
 from cilia.contracts.gateways import CONTROLLER_NAME
 from cilia.contracts.kinds import KINDS, kind_of
-from cilia.gateway.inputs import CLASS_NAME, INGRESS_CONTROLLER
+from cilia.model.gateway.inputs import CLASS_NAME, INGRESS_CONTROLLER
 from services.kubernetes.api.objects import Part
 from services.kubernetes.imports.objects import FullMetadata, ImportedObject
 

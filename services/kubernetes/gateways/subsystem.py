@@ -5,8 +5,8 @@ from collections.abc import Iterator
 from itertools import islice
 
 from cilia.contracts.gateways import GATEWAY_STATUS, GATEWAY_WORKLOADS
-from cilia.process.lifecycle import Loop, supervise
-from cilia.replica.barrier import Barrier
+from cilia.runtime.process.lifecycle import Loop, supervise
+from cilia.store.replica.barrier import Barrier
 from services.kubernetes.api.optional import OptionalReflector
 from services.kubernetes.config import GatewaysConfig
 from services.kubernetes.gateways.classes import OwnClass

@@ -8,7 +8,7 @@ import heapq
 import math
 from typing import Final
 
-from cilia.concurrency.notify import Wakeup
+from cilia.runtime.concurrency.notify import Wakeup
 
 FIRST_BACKOFF_SECONDS: Final = 0.5
 MAX_BACKOFF_SECONDS: Final = 16.0

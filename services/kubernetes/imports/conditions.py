@@ -8,7 +8,7 @@ from msgspec.structs import replace
 from cilia.contracts import announcements, inspection
 from cilia.contracts.inspection import PolicyState, Spread
 from cilia.contracts.messages import Problem, ProblemCode
-from cilia.policy.language.documents import describe_enforced_part
+from cilia.manifests.documents import describe_enforced_part
 from services.kubernetes.imports.inventory import Addresses
 from services.kubernetes.imports.objects import Condition, ImportedObject
 from services.kubernetes.imports.services import SATISFIED

@@ -6,7 +6,7 @@ Without a stand-in, the policy's pods would leave the cluster with their nodes' 
 import json
 from typing import Final
 
-from cilia.policy.language.objects import write_json
+from cilia.manifests.objects import write_json
 
 _LABEL: Final = "cilia.io/rejected-policy"
 _NO_NODE: Final = {"matchExpressions": [{"key": _LABEL, "operator": each} for each in ("Exists", "DoesNotExist")]}

@@ -14,8 +14,8 @@ from typing import Final, NamedTuple
 from cilia.bus import Bus
 from cilia.contracts.inspection import POLICY_STATES, InspectPolicies, PolicyState, PolicyStates, Spread
 from cilia.contracts.kinds import KINDS, kind_of
-from cilia.errors import Refused, Unavailable
-from cilia.policy.language import enforcement
+from cilia.model.policy.language import enforcement
+from cilia.runtime.errors import Refused, Unavailable
 from services.kubernetes.imports.batch_queue import BatchQueue
 from services.kubernetes.imports.inventory import Inventory
 

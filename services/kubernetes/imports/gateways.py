@@ -12,7 +12,7 @@ from msgspec import Raw
 from msgspec.structs import replace
 
 from cilia.contracts.kinds import KINDS, Kind
-from cilia.policy.language.objects import write_json
+from cilia.manifests.objects import write_json
 from services.kubernetes.api.client import Client
 from services.kubernetes.api.objects import Metadata, Part
 from services.kubernetes.api.optional import OptionalReflector

@@ -12,17 +12,17 @@ from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass
 from typing import Final, NamedTuple
 
-from cilia.concurrency.backoff import Backoff
-from cilia.concurrency.time_slice import TimeSlice
 from cilia.contracts.egress import EgressPolicySpec
 from cilia.contracts.kinds import edition_of, kind_of
 from cilia.contracts.messages import Problem, ProblemCode
 from cilia.contracts.recovery import KUBERNETES
 from cilia.contracts.service_objects import ServiceSpec
-from cilia.diagnostics.metrics import counter
-from cilia.errors import NoResponders, Refused, Unavailable
-from cilia.policy.language.left_out import LEFT_OUT, read_annotation
-from cilia.policy.reduction.second_names import rename, second_key
+from cilia.model.policy.language.left_out import LEFT_OUT, read_annotation
+from cilia.model.policy.reduction.second_names import rename, second_key
+from cilia.runtime.concurrency.backoff import Backoff
+from cilia.runtime.concurrency.time_slice import TimeSlice
+from cilia.runtime.diagnostics.metrics import counter
+from cilia.runtime.errors import NoResponders, Refused, Unavailable
 from services.kubernetes.imports.batch_queue import BatchQueue
 from services.kubernetes.imports.egress import without_gateways
 from services.kubernetes.imports.gateways import GATEWAY_KINDS, KEPT_IF_INVALID

@@ -13,7 +13,6 @@ from typing import NamedTuple, TypeVar
 import msgspec
 from msgspec import Struct
 
-from cilia.concurrency.time_slice import TimeSlice
 from cilia.contracts.ids import Revision
 from cilia.contracts.keys import Keys
 from cilia.contracts.kinds import KINDS, OWNERS, kind_of
@@ -22,12 +21,13 @@ from cilia.contracts.recovery import KUBERNETES
 from cilia.contracts.service_objects import PoolSpec, ServiceSpec
 from cilia.contracts.services import Service
 from cilia.contracts.tables import PolicyObject
-from cilia.errors import Unavailable
-from cilia.kvstore import Changes, Etcd, Event, Record, Reset, replicate
-from cilia.policy.language.enforcement import KEY as ENFORCEMENT
-from cilia.policy.language.left_out import ORIGINAL_NAME, read_annotation
-from cilia.policy.reduction.second_names import second_key
-from cilia.replica.informer import BaseInformer
+from cilia.model.policy.language.enforcement import KEY as ENFORCEMENT
+from cilia.model.policy.language.left_out import ORIGINAL_NAME, read_annotation
+from cilia.model.policy.reduction.second_names import second_key
+from cilia.runtime.concurrency.time_slice import TimeSlice
+from cilia.runtime.errors import Unavailable
+from cilia.store.kvstore import Changes, Etcd, Event, Record, Reset, replicate
+from cilia.store.replica.informer import BaseInformer
 
 log = logging.getLogger(__name__)
 

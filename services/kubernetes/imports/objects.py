@@ -12,10 +12,10 @@ from typing import Final
 import msgspec
 from msgspec import Raw, Struct
 
-from cilia.balancing.parse import FORMATS
 from cilia.contracts.service_objects import PoolSpec
-from cilia.policy.language.objects import write_json
-from cilia.policy.language.warnings import describe_unused_annotations, policy_annotations
+from cilia.manifests.objects import write_json
+from cilia.model.balancing.parse import FORMATS
+from cilia.model.policy.language.warnings import describe_unused_annotations, policy_annotations
 from services.kubernetes.api.objects import Metadata, Part
 from services.kubernetes.api.resources import Resource
 

@@ -9,7 +9,6 @@ from dataclasses import dataclass
 from functools import cached_property, partial
 from typing import Any, Final, TypeVar
 
-from cilia.balancing import parse as balancing
 from cilia.contracts.calls import Call
 from cilia.contracts.ids import Revision
 from cilia.contracts.keys import Keys
@@ -19,10 +18,11 @@ from cilia.contracts.messages import Message, ProblemCode, Revised
 from cilia.contracts.origins import Fence
 from cilia.contracts.policies import POLICY_APPLY, POLICY_DELETE, ApplyPolicies, NodeForecast, PoliciesChanged
 from cilia.contracts.principals import Role
-from cilia.errors import NoResponders, Refused, Unavailable
-from cilia.kvstore import Txn, put, unchanged
-from cilia.policy.errors import BadPolicy
-from cilia.policy.language import parse as policy
+from cilia.manifests.errors import BadPolicy
+from cilia.model.balancing import parse as balancing
+from cilia.model.policy.language import parse as policy
+from cilia.runtime.errors import NoResponders, Refused, Unavailable
+from cilia.store.kvstore import Txn, put, unchanged
 from services.kubernetes.imports.inventory import Inventory
 from services.kubernetes.term import Term
 

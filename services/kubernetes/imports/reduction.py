@@ -1,10 +1,10 @@
-"""Stores a stricter version of a policy that is refused (:mod:`cilia.policy.reduction`)."""
+"""Stores a stricter version of a policy that is refused (:mod:`cilia.model.policy.reduction`)."""
 
 from contextlib import suppress
 
 from cilia.client.policy_fitting import find_fit
-from cilia.errors import Refused
-from cilia.policy.language.documents import Value
+from cilia.manifests.documents import Value
+from cilia.runtime.errors import Refused
 from services.kubernetes.imports.inventory import Inventory
 from services.kubernetes.imports.owners import Client
 

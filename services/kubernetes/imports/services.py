@@ -12,14 +12,14 @@ import msgspec
 from msgspec import Raw
 from msgspec.structs import replace
 
-from cilia.balancing import annotations as names
-from cilia.balancing.addresses import FAMILIES, family_of
-from cilia.balancing.services import CILIA_LB_CLASSES
 from cilia.contracts.announcements import DEFAULT_CLASS
 from cilia.contracts.gateways import GATEWAY_ANNOTATION
 from cilia.contracts.services import NODE_CLASS, Algorithm, Forwarding, NodeIpam, ServiceType
-from cilia.policy.language.objects import write_json
-from cilia.policy.language.warnings import describe_unused_annotations
+from cilia.manifests.objects import write_json
+from cilia.model.balancing import annotations as names
+from cilia.model.balancing.addresses import FAMILIES, family_of
+from cilia.model.balancing.services import CILIA_LB_CLASSES
+from cilia.model.policy.language.warnings import describe_unused_annotations
 from services.kubernetes.api.objects import Part
 from services.kubernetes.api.resources import SERVICES
 from services.kubernetes.imports.objects import (

@@ -9,11 +9,11 @@ import msgspec
 from msgspec import Raw
 from msgspec.structs import replace
 
-from cilia.balancing.addresses import FAMILIES
-from cilia.balancing.annotations import WEIGHT
-from cilia.balancing.backends import SERVICE_NAME
 from cilia.contracts.names import is_label, is_subdomain, node_name
-from cilia.policy.language.warnings import describe_unused_annotations
+from cilia.model.balancing.addresses import FAMILIES
+from cilia.model.balancing.annotations import WEIGHT
+from cilia.model.balancing.backends import SERVICE_NAME
+from cilia.model.policy.language.warnings import describe_unused_annotations
 from services.kubernetes.api.objects import Part
 from services.kubernetes.api.resources import ENDPOINT_SLICES
 from services.kubernetes.imports.objects import FullMetadata, ImportedObject, Rank, write_document

@@ -12,10 +12,10 @@ from typing import TypeGuard
 
 from msgspec import Raw
 
-from cilia.concurrency.time_slice import TimeSlice
 from cilia.contracts.kinds import KINDS, kind_of
 from cilia.contracts.service_objects import PoolSpec
 from cilia.contracts.services import NodeIpam
+from cilia.runtime.concurrency.time_slice import TimeSlice
 from services.kubernetes.api import resources
 from services.kubernetes.api.optional import OptionalReflector
 from services.kubernetes.config import GatewaysConfig

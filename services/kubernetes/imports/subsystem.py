@@ -6,17 +6,17 @@ from collections import ChainMap
 from collections.abc import Callable
 from typing import Final
 
-from cilia.concurrency.notify import Signal, finishes_within
-from cilia.concurrency.time_slice import TimeSlice
 from cilia.contracts.announcements import CONDITIONS
 from cilia.contracts.egress import EgressPolicySpec
 from cilia.contracts.keys import Keys
 from cilia.contracts.kinds import kind_of
 from cilia.contracts.pod_pools import PodPoolSpec
 from cilia.contracts.service_objects import PoolSpec
-from cilia.diagnostics.metrics import Metrics
-from cilia.errors import Unavailable
-from cilia.process.lifecycle import Loop, LoopFailed, supervise
+from cilia.runtime.concurrency.notify import Signal, finishes_within
+from cilia.runtime.concurrency.time_slice import TimeSlice
+from cilia.runtime.diagnostics.metrics import Metrics
+from cilia.runtime.errors import Unavailable
+from cilia.runtime.process.lifecycle import Loop, LoopFailed, supervise
 from services.kubernetes.config import Config
 from services.kubernetes.imports.enforcement import EnforcementStates
 from services.kubernetes.imports.gateways import GATEWAY_KINDS, TRUST_KINDS

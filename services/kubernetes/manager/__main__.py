@@ -4,9 +4,9 @@ import asyncio
 from signal import SIGINT, SIGTERM
 
 from cilia.contracts.servers import Servers
-from cilia.diagnostics.health import serve_health
-from cilia.diagnostics.metrics import Metrics, add_process_metrics
-from cilia.process.lifecycle import Loop, run_service, stop_on_signals, supervise
+from cilia.runtime.diagnostics.health import serve_health
+from cilia.runtime.diagnostics.metrics import Metrics, add_process_metrics
+from cilia.runtime.process.lifecycle import Loop, run_service, stop_on_signals, supervise
 from services.kubernetes.api.client import connect_api
 from services.kubernetes.enrolment.issuer import Issuer
 from services.kubernetes.enrolment.requests import EnrolmentServer

@@ -2,7 +2,7 @@
 
 from urllib.parse import urlsplit
 
-from cilia.net.tls import CERTIFICATE
+from cilia.runtime.net.tls import CERTIFICATE
 from services.kubernetes.api.client import Request
 from services.kubernetes.api.resources import SECRETS
 from services.kubernetes.enrolment.certificates import holder_of

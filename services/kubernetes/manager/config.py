@@ -7,10 +7,10 @@ from msgspec import Struct
 
 from cilia.contracts.principals import Role
 from cilia.contracts.servers import Servers
-from cilia.diagnostics.logs import LogConfig
-from cilia.diagnostics.metrics_tls import MetricsTls
-from cilia.errors import BadConfig
-from cilia.kvstore import EtcdConfig
+from cilia.runtime.diagnostics.logs import LogConfig
+from cilia.runtime.diagnostics.metrics_tls import MetricsTls
+from cilia.runtime.errors import BadConfig
+from cilia.store.kvstore import EtcdConfig
 from services.kubernetes.api.config import ApiConfig
 from services.kubernetes.enrolment.config import Config as IssuerConfig
 

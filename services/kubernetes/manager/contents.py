@@ -6,11 +6,11 @@ from typing import Any
 
 from msgspec.structs import replace
 
-from cilia.concurrency.cancellation import CLEANUP_SECONDS, cancel_all
 from cilia.contracts.keys import Keys
-from cilia.kvstore import connect_kvstore
-from cilia.kvstore.users import enforce_permissions
-from cilia.replica.rebuild import begin_recovery, read_history
+from cilia.runtime.concurrency.cancellation import CLEANUP_SECONDS, cancel_all
+from cilia.store.kvstore import connect_kvstore
+from cilia.store.kvstore.users import enforce_permissions
+from cilia.store.replica.rebuild import begin_recovery, read_history
 from services.kubernetes.enrolment.secrets import record_members
 from services.kubernetes.manager.context import Context
 from services.kubernetes.manager.record import Phase, Record

@@ -8,9 +8,9 @@ from typing import Any, Final, TypeVar
 
 import msgspec
 
-from cilia.concurrency.notify import Wakeup
-from cilia.errors import Unavailable
-from cilia.kvstore.errors import KvstoreError
+from cilia.runtime.concurrency.notify import Wakeup
+from cilia.runtime.errors import Unavailable
+from cilia.store.kvstore.errors import KvstoreError
 from services.kubernetes.api.client import Client, Request
 from services.kubernetes.api.errors import NotFound
 from services.kubernetes.api.objects import Part

@@ -11,7 +11,7 @@ restored         a snapshot that ``cilia restore`` has unpacked
 import shutil
 from pathlib import Path
 
-from cilia.files.disk import replace_file, sync_files
+from cilia.runtime.files.disk import replace_file, sync_files
 
 
 class DataDirectory:

@@ -5,7 +5,7 @@ import logging
 from functools import partial
 from typing import Final
 
-from cilia.process.lifecycle import Loop, supervise
+from cilia.runtime.process.lifecycle import Loop, supervise
 from services.kubernetes.manager.contents import Contents
 from services.kubernetes.manager.context import Context, Inventory, reconcile
 from services.kubernetes.manager.lease import RENEW_SECONDS, Lease

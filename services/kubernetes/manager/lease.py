@@ -12,7 +12,7 @@ from datetime import UTC, datetime
 from typing import Final
 
 from cilia.contracts.installation import SECRET_LABELS
-from cilia.errors import Unavailable
+from cilia.runtime.errors import Unavailable
 from services.kubernetes.api.client import Request
 from services.kubernetes.api.errors import Conflict
 from services.kubernetes.api.objects import Metadata, Part

@@ -8,7 +8,7 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from cilia.errors import Unavailable
+from cilia.runtime.errors import Unavailable
 from services.kubernetes.enrolment.etcd.membership import EtcdMember
 from services.kubernetes.manager.adoption import address_in, earlier_members
 from services.kubernetes.manager.context import Context, Inventory, reconcile

@@ -4,9 +4,9 @@ import asyncio
 from collections.abc import Iterable
 from typing import Final, NamedTuple
 
-from cilia.errors import Unavailable
-from cilia.kvstore.channel import Channel
-from cilia.kvstore.errors import KvstoreError
+from cilia.runtime.errors import Unavailable
+from cilia.store.kvstore.channel import Channel
+from cilia.store.kvstore.errors import KvstoreError
 from services.kubernetes.enrolment.etcd.membership import Membership
 from services.kubernetes.manager.config import Config
 

@@ -13,8 +13,8 @@ import asyncio
 from pathlib import Path
 from typing import Final
 
-from cilia.concurrency.notify import finishes_within
-from cilia.errors import Unavailable
+from cilia.runtime.concurrency.notify import finishes_within
+from cilia.runtime.errors import Unavailable
 from services.kubernetes.enrolment.issuer import write_changed
 from services.kubernetes.manager.record import new_token
 

@@ -13,9 +13,9 @@ from typing import Final, NamedTuple
 import msgspec
 from msgspec import Struct
 
-from cilia.concurrency.notify import finishes_within
 from cilia.contracts.installation import SECRET_LABELS
 from cilia.contracts.servers import SERVERS_CONFIG_MAP, SERVERS_FILE, Servers
+from cilia.runtime.concurrency.notify import finishes_within
 from services.kubernetes.api.client import Client, Request
 from services.kubernetes.api.objects import Metadata, Part
 from services.kubernetes.api.reflector import Reflector
@@ -60,7 +60,7 @@ class Record(Struct, frozen=True, kw_only=True):
     deployment: str = ""
     """UID of the Deployment. Under another one, the record is out of date."""
     history: int = 0
-    """Latest known history of etcd (:mod:`cilia.kvstore.history`)."""
+    """Latest known history of etcd (:mod:`cilia.store.kvstore.history`)."""
     addresses: tuple[str, ...] = ()
     """Addresses of the running server pods."""
     standby: tuple[str, ...] = ()

@@ -17,7 +17,7 @@ from cilia.contracts.ipam import IPAM_LABEL, LabelNode
 from cilia.contracts.keys import Keys
 from cilia.contracts.names import node_name
 from cilia.contracts.node_labels import NodeLabels
-from cilia.kvstore import Record, Reset, replicate
+from cilia.store.kvstore import Record, Reset, replicate
 from services.kubernetes.api.reflector import Reflector
 from services.kubernetes.api.store import Store
 from services.kubernetes.node import Node

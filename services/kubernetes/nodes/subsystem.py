@@ -27,8 +27,8 @@ from cilia.contracts.keys import Keys
 from cilia.contracts.messages import Empty
 from cilia.contracts.names import node_name
 from cilia.contracts.tables import NODES, STALE_NODES
-from cilia.errors import Refused, Unavailable
-from cilia.process.lifecycle import Loop
+from cilia.runtime.errors import Refused, Unavailable
+from cilia.runtime.process.lifecycle import Loop
 from services.kubernetes.api.objects import Metadata
 from services.kubernetes.api.reflector import Reflector
 from services.kubernetes.api.writer import Patch

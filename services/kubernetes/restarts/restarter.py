@@ -15,7 +15,7 @@ from cilia.contracts.ids import NodeName
 from cilia.contracts.messages import Empty
 from cilia.contracts.names import node_name
 from cilia.contracts.unmanaged_pods import AGENT_MANAGED_PODS, ManagedPods
-from cilia.errors import Refused, Unavailable
+from cilia.runtime.errors import Refused, Unavailable
 from services.kubernetes.api.client import Request
 from services.kubernetes.api.errors import Rejected
 from services.kubernetes.api.reflector import Reflector

@@ -1,7 +1,7 @@
 """Errors of the saved state."""
 
-from cilia.errors import Failure
-from cilia.kvstore import KvstoreError
+from cilia.runtime.errors import Failure
+from cilia.store.kvstore import KvstoreError
 
 
 class CopyDamaged(Failure):

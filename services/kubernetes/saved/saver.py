@@ -7,12 +7,12 @@ from typing import Final
 
 import msgspec
 
-from cilia.concurrency.notify import Wakeup
 from cilia.contracts.keys import Keys
 from cilia.contracts.principals import ELECTED
 from cilia.contracts.saved_state import DAMAGED, UNSAVED, problem_key, reached_key, request_key
-from cilia.kvstore import Changes, Etcd, Event, Reset, Txn, delete, present, put, replicate
-from cilia.replica.marks import Marks, Step, put_mark
+from cilia.runtime.concurrency.notify import Wakeup
+from cilia.store.kvstore import Changes, Etcd, Event, Reset, Txn, delete, present, put, replicate
+from cilia.store.replica.marks import Marks, Step, put_mark
 from services.kubernetes.saved.choice import SavedKeys, Saving
 from services.kubernetes.saved.errors import EtcdEmptied
 from services.kubernetes.saved.pages import Entry, pack

@@ -16,7 +16,7 @@ import msgspec
 from cilia.contracts.installation import SECRET_LABELS
 from cilia.contracts.saved_state import Reached
 from cilia.contracts.servers import SERVERS_CONFIG_MAP, SERVERS_FILE, Servers
-from cilia.errors import Unavailable
+from cilia.runtime.errors import Unavailable
 from services.kubernetes.api.client import Client, Request
 from services.kubernetes.api.errors import LeadershipLost
 from services.kubernetes.api.objects import Metadata, Object

@@ -7,9 +7,9 @@ import msgspec
 
 from cilia.contracts.keys import Keys
 from cilia.contracts.saved_state import DAMAGED, problem_key, reached_key
-from cilia.errors import Unavailable
-from cilia.kvstore import Etcd, KvstoreError, Op, Txn, absent, put
-from cilia.replica.marks import Step, put_mark
+from cilia.runtime.errors import Unavailable
+from cilia.store.kvstore import Etcd, KvstoreError, Op, Txn, absent, put
+from cilia.store.replica.marks import Step, put_mark
 from services.kubernetes.api.client import Client
 from services.kubernetes.api.errors import Conflict, LeadershipLost
 from services.kubernetes.saved.errors import CopyDamaged, EtcdEmptied

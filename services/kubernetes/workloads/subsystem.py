@@ -13,11 +13,11 @@ from typing import Any, Final, TypeVar
 from msgspec.structs import replace
 
 from cilia.bus import Bus
-from cilia.concurrency.notify import Wakeup
 from cilia.contracts.ids import NodeName
 from cilia.contracts.names import node_name
 from cilia.contracts.workloads import MACHINES, WORKLOADS, Machine, Workload, WorkloadKey
-from cilia.diagnostics.metrics import Metrics
+from cilia.runtime.concurrency.notify import Wakeup
+from cilia.runtime.diagnostics.metrics import Metrics
 from cilia.table.publisher import TablePublisher
 from services.kubernetes.api.reflector import Reflector
 from services.kubernetes.api.resources import NAMESPACES, PODS

@@ -4,9 +4,9 @@ from collections.abc import Collection, Iterator
 from heapq import nsmallest
 from typing import Final
 
-from cilia.allocation.index import Index
-from cilia.balancing.warnings import describe_unused_parts
 from cilia.contracts.announcements import Condition
+from cilia.model.allocation.index import Index
+from cilia.model.balancing.warnings import describe_unused_parts
 from services.loadbalancer.advertising.objects import Objects
 
 MAX_LISTED_NAMES: Final = 3

@@ -13,17 +13,17 @@ from typing import NamedTuple
 
 from msgspec.structs import replace
 
-from cilia.allocation.catalog import Catalog, pool_with
-from cilia.allocation.index import Index, assign
-from cilia.allocation.networks import PodPool
-from cilia.concurrency.time_slice import Steps
 from cilia.contracts.announcement_objects import ANNOUNCEMENT_KINDS, AnnouncementSpec
 from cilia.contracts.announcements import Announcements, Condition, ServiceChoice
 from cilia.contracts.node_labels import NodeLabels, selectable_labels
 from cilia.contracts.service_objects import PoolSpec
 from cilia.contracts.services import Service
 from cilia.contracts.tables import Node
-from cilia.net.spans import family_of
+from cilia.model.allocation.catalog import Catalog, pool_with
+from cilia.model.allocation.index import Index, assign
+from cilia.model.allocation.networks import PodPool
+from cilia.runtime.concurrency.time_slice import Steps
+from cilia.runtime.net.spans import family_of
 from services.loadbalancer.advertising import conditions
 from services.loadbalancer.advertising.cilium import CiliumAnnouncements
 from services.loadbalancer.advertising.objects import LabelledPool, NodeAnnouncements, Objects

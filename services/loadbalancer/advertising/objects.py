@@ -18,7 +18,7 @@ from cilia.contracts.announcement_objects import (
 )
 from cilia.contracts.announcements import BGP_CLASS, Announcements, Export, Peering, ServiceChoice, selects
 from cilia.contracts.tables import Node
-from cilia.net.spans import Span, family_of
+from cilia.runtime.net.spans import Span, family_of
 
 S = TypeVar("S", bound=AnnouncementSpec)
 

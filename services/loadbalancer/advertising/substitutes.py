@@ -7,9 +7,9 @@ node is about to stop, so nodes with other routers may replace it too.
 from bisect import bisect, insort
 from typing import Final
 
-from cilia.allocation.index import Index
 from cilia.contracts.announcements import Announcements, ServiceChoice
 from cilia.contracts.ids import NodeName
+from cilia.model.allocation.index import Index
 
 MAX_SUBSTITUTES: Final = 3
 Group = frozenset[tuple[str, int, ServiceChoice]]

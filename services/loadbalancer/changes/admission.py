@@ -3,15 +3,22 @@
 from collections import Counter
 from collections.abc import Mapping
 
-from cilia.allocation.catalog import Catalog, key_of, service_of
-from cilia.allocation.draft import Draft
-from cilia.allocation.entry_counts import MAPS, NO_ENTRIES, EntryCounts, adjust_total, check_capacity, required_entries
-from cilia.allocation.errors import NoCapacity
-from cilia.concurrency.time_slice import Steps
 from cilia.contracts.loadbalancer import MapForecast
 from cilia.contracts.service_objects import AnySpec, ServiceSpec, SliceSpec
 from cilia.contracts.services import MAX_BACKENDS
-from cilia.net.spans import family_of
+from cilia.model.allocation.catalog import Catalog, key_of, service_of
+from cilia.model.allocation.draft import Draft
+from cilia.model.allocation.entry_counts import (
+    MAPS,
+    NO_ENTRIES,
+    EntryCounts,
+    adjust_total,
+    check_capacity,
+    required_entries,
+)
+from cilia.model.allocation.errors import NoCapacity
+from cilia.runtime.concurrency.time_slice import Steps
+from cilia.runtime.net.spans import family_of
 from services.loadbalancer.tables.cache import Cache
 from services.loadbalancer.tables.members import members_of
 

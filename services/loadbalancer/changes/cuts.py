@@ -8,14 +8,14 @@ from collections.abc import Iterable, Iterator, Mapping
 from itertools import chain
 from typing import NamedTuple
 
-from cilia.allocation.catalog import key_of
-from cilia.allocation.draft import Draft
 from cilia.client.formatting import count, join_few
-from cilia.concurrency.time_slice import Steps
 from cilia.contracts.protocols import protocol_name
 from cilia.contracts.redirects import RedirectSpec
 from cilia.contracts.service_objects import AnySpec, ServiceSpec
 from cilia.contracts.services import Service
+from cilia.model.allocation.catalog import key_of
+from cilia.model.allocation.draft import Draft
+from cilia.runtime.concurrency.time_slice import Steps
 from services.loadbalancer.changes.admission import slices_after
 from services.loadbalancer.changes.warnings import MAX_WARNINGS
 from services.loadbalancer.tables.cache import Cache

@@ -7,14 +7,14 @@ the overrides that are no longer needed.
 from collections.abc import Collection
 from contextlib import suppress
 
-from cilia.allocation.catalog import key_of
-from cilia.allocation.errors import BadObject, ObjectMissing
-from cilia.allocation.records import Mark
-from cilia.concurrency.time_slice import Steps
 from cilia.contracts.loadbalancer import MarkBackend, ReportHealth
 from cilia.contracts.policies import ChangeAction, PolicyChange
 from cilia.contracts.services import BackendKey, BackendState
-from cilia.net.spans import family_of, int_to_ip, ip_to_int
+from cilia.model.allocation.catalog import key_of
+from cilia.model.allocation.errors import BadObject, ObjectMissing
+from cilia.model.allocation.records import Mark
+from cilia.runtime.concurrency.time_slice import Steps
+from cilia.runtime.net.spans import family_of, int_to_ip, ip_to_int
 from services.loadbalancer.changes.plan import Plan
 from services.loadbalancer.state.records import LoadBalancerKeys
 from services.loadbalancer.tables.cache import Cache

@@ -6,19 +6,19 @@ from typing import Final
 
 from msgspec import Struct
 
-from cilia.allocation.allocator import allocate
-from cilia.allocation.catalog import key_of, service_of
-from cilia.allocation.draft import Draft
-from cilia.allocation.errors import BadObject, NoCapacity, ObjectMissing
-from cilia.allocation.networks import Networks
-from cilia.concurrency.time_slice import Steps
 from cilia.contracts.kinds import edition_of
 from cilia.contracts.loadbalancer import MapForecast
 from cilia.contracts.origins import is_imported
 from cilia.contracts.policies import ChangeAction, PolicyChange
 from cilia.contracts.redirects import RedirectSpec
 from cilia.contracts.service_objects import PoolSpec, ServiceObject, ServiceSpec
-from cilia.replica.origins import OtherOrigin
+from cilia.model.allocation.allocator import allocate
+from cilia.model.allocation.catalog import key_of, service_of
+from cilia.model.allocation.draft import Draft
+from cilia.model.allocation.errors import BadObject, NoCapacity, ObjectMissing
+from cilia.model.allocation.networks import Networks
+from cilia.runtime.concurrency.time_slice import Steps
+from cilia.store.replica.origins import OtherOrigin
 from services.loadbalancer.changes.admission import admit
 from services.loadbalancer.changes.cuts import find_cuts
 from services.loadbalancer.changes.pod_pools import admit_pod_pools

@@ -8,15 +8,15 @@ from contextlib import suppress
 from dataclasses import replace
 from itertools import chain
 
-from cilia.allocation.draft import Draft
-from cilia.allocation.errors import ValueTaken
-from cilia.allocation.index import assign
-from cilia.allocation.pod_pools import PoolConflict
-from cilia.concurrency.time_slice import Steps
 from cilia.contracts.pod_pools import PodPoolSpec
 from cilia.contracts.service_objects import AnySpec
 from cilia.contracts.tables import Pool
-from cilia.net.spans import Span, ip_to_int
+from cilia.model.allocation.draft import Draft
+from cilia.model.allocation.errors import ValueTaken
+from cilia.model.allocation.index import assign
+from cilia.model.allocation.pod_pools import PoolConflict
+from cilia.runtime.concurrency.time_slice import Steps
+from cilia.runtime.net.spans import Span, ip_to_int
 from services.loadbalancer.egress.collisions import list_egress_addresses
 from services.loadbalancer.tables.cache import Cache
 

@@ -7,9 +7,9 @@ key is advisory: addresses and ports are allocated correctly even if a replica i
 from contextlib import suppress
 from typing import Final
 
-from cilia.concurrency.notify import finishes_within
-from cilia.errors import Unavailable
-from cilia.kvstore import Txn, absent, delete, put, unchanged
+from cilia.runtime.concurrency.notify import finishes_within
+from cilia.runtime.errors import Unavailable
+from cilia.store.kvstore import Txn, absent, delete, put, unchanged
 from services.loadbalancer.informer import Informer
 
 PRECEDENCE_SECONDS: Final = 3.0

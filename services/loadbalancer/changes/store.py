@@ -8,9 +8,6 @@ from typing import Final
 from msgspec.json import encode
 from msgspec.structs import replace
 
-from cilia.allocation.errors import BadObject
-from cilia.concurrency.deadline import check_deadline
-from cilia.concurrency.time_slice import Steps, run_sliced
 from cilia.contracts.history import PolicyRevision, PolicyStep
 from cilia.contracts.ids import Revision
 from cilia.contracts.loadbalancer import ServicesChanged
@@ -18,10 +15,13 @@ from cilia.contracts.messages import Problem, ProblemCode
 from cilia.contracts.origins import Fence
 from cilia.contracts.policies import ChangeAction, PolicyChange
 from cilia.contracts.principals import Role
-from cilia.errors import Refused
-from cilia.kvstore import Compare, TransactionTooLarge, Txn, absent, delete, put, unchanged, value_is
-from cilia.replica.history import record_change
-from cilia.replica.origins import fence_conditions, require_fence
+from cilia.model.allocation.errors import BadObject
+from cilia.runtime.concurrency.deadline import check_deadline
+from cilia.runtime.concurrency.time_slice import Steps, run_sliced
+from cilia.runtime.errors import Refused
+from cilia.store.kvstore import Compare, TransactionTooLarge, Txn, absent, delete, put, unchanged, value_is
+from cilia.store.replica.history import record_change
+from cilia.store.replica.origins import fence_conditions, require_fence
 from services.loadbalancer.changes.plan import Plan
 from services.loadbalancer.changes.precedence import PriorityLock
 from services.loadbalancer.informer import Informer

@@ -3,17 +3,17 @@
 from collections.abc import Iterable, Iterator
 from typing import Final
 
-from cilia.allocation.catalog import key_of, service_of
-from cilia.allocation.draft import Draft
-from cilia.balancing.annotations import GLOBAL, NODE_SELECTOR
-from cilia.balancing.warnings import object_warnings
-from cilia.concurrency.time_slice import Steps
 from cilia.contracts.labels import DEFAULT_SOURCE, Label
 from cilia.contracts.redirects import RedirectSpec
 from cilia.contracts.service_objects import ServiceObject, ServiceSpec, SliceSpec
 from cilia.contracts.services import NODE_CLASS, Affinity, Service
-from cilia.label_filter import read_label_filter
-from cilia.net.spans import family_of
+from cilia.model.allocation.catalog import key_of, service_of
+from cilia.model.allocation.draft import Draft
+from cilia.model.balancing.annotations import GLOBAL, NODE_SELECTOR
+from cilia.model.balancing.warnings import object_warnings
+from cilia.model.label_filter import read_label_filter
+from cilia.runtime.concurrency.time_slice import Steps
+from cilia.runtime.net.spans import family_of
 from services.loadbalancer.tables.cache import Cache
 from services.loadbalancer.tables.derivation import FROZEN
 from services.loadbalancer.tables.dns_capture import capture_condition, capturing_addresses

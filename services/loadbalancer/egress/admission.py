@@ -3,15 +3,15 @@
 from collections.abc import Iterable, Iterator, Mapping
 from typing import Final
 
-from cilia.allocation.errors import BadObject, NoCapacity, ValueTaken
-from cilia.concurrency.time_slice import Steps
 from cilia.contracts.announcements import selects
 from cilia.contracts.egress import MAX_GROUP_NODES, MAX_GROUPS, MAX_PREFIXES, EgressPolicy, EgressPolicySpec
 from cilia.contracts.label_selectors import LabelSelector
 from cilia.contracts.labels import DEFAULT_SOURCE, Label
 from cilia.contracts.names import display_key
 from cilia.contracts.service_objects import ServiceObject
-from cilia.label_filter import read_label_filter
+from cilia.model.allocation.errors import BadObject, NoCapacity, ValueTaken
+from cilia.model.label_filter import read_label_filter
+from cilia.runtime.concurrency.time_slice import Steps
 from services.loadbalancer.egress.conditions import SETTING, describe_disabled
 from services.loadbalancer.egress.derivation import KEY_PREFIX, EgressTables, egress_spec
 

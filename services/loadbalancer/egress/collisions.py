@@ -8,14 +8,14 @@ are imported again after a loss of etcd.
 from collections.abc import Iterator, Mapping
 from typing import Final, NamedTuple
 
-from cilia.allocation.catalog import key_of, pool_with
-from cilia.allocation.draft import Draft
-from cilia.allocation.errors import ValueTaken
-from cilia.allocation.records import Claim
-from cilia.balancing.egress import ANNOUNCE, IPV6
-from cilia.concurrency.time_slice import Steps
 from cilia.contracts.egress import EgressPolicy, EgressPolicySpec, GatewayGroup
 from cilia.contracts.service_objects import PoolSpec
+from cilia.model.allocation.catalog import key_of, pool_with
+from cilia.model.allocation.draft import Draft
+from cilia.model.allocation.errors import ValueTaken
+from cilia.model.allocation.records import Claim
+from cilia.model.balancing.egress import ANNOUNCE, IPV6
+from cilia.runtime.concurrency.time_slice import Steps
 from services.loadbalancer.egress.derivation import KEY_PREFIX, EgressTables
 
 IPV6_FIELD: Final = f"metadata.annotations[{IPV6}]"

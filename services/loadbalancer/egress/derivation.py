@@ -12,16 +12,16 @@ from msgspec import Struct
 from msgspec.json import encode
 from msgspec.structs import replace
 
-from cilia.allocation.catalog import Catalog
-from cilia.allocation.index import assign
-from cilia.concurrency.time_slice import Steps
 from cilia.contracts.announcements import Condition, selects
 from cilia.contracts.egress import EgressNode, EgressPolicy, EgressPolicySpec, GatewayGroup, GatewayNode
 from cilia.contracts.names import display_key
 from cilia.contracts.node_labels import NodeLabels, selectable_labels
 from cilia.contracts.service_objects import ServiceObject
 from cilia.contracts.tables import Node
-from cilia.egress.gateways import choose_nodes, with_nodes
+from cilia.model.allocation.catalog import Catalog
+from cilia.model.allocation.index import assign
+from cilia.model.egress.gateways import choose_nodes, with_nodes
+from cilia.runtime.concurrency.time_slice import Steps
 
 KEY_PREFIX: Final = f"{EgressPolicySpec.kind}//"
 PENDING: Final = Condition("Ready", False, "Pending", "its gateways have not confirmed it yet")

@@ -8,11 +8,11 @@ from collections.abc import Iterable, Mapping, Sequence, Set
 
 from msgspec.structs import replace
 
-from cilia.concurrency.time_slice import Steps
 from cilia.contracts.announcements import selects
 from cilia.contracts.egress import EgressPolicy, EgressSelector
 from cilia.contracts.label_selectors import LabelSelector
 from cilia.contracts.labels import NAMESPACE
+from cilia.runtime.concurrency.time_slice import Steps
 
 _Label = tuple[str, str]
 _Item = tuple[EgressPolicy, EgressSelector]

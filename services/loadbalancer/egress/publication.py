@@ -5,9 +5,9 @@ from typing import Final
 from cilia.bus import Bus
 from cilia.contracts.egress import EGRESS, EGRESS_NODES
 from cilia.contracts.ids import Revision
-from cilia.kvstore import Changes, Reset
-from cilia.replica.informer import commit_step
-from cilia.replica.optional_tables import OptionalTables
+from cilia.store.kvstore import Changes, Reset
+from cilia.store.replica.informer import commit_step
+from cilia.store.replica.optional_tables import OptionalTables
 from cilia.table.publisher import TablePublisher
 from services.loadbalancer.egress.derivation import ChangedRows
 

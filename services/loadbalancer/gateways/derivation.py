@@ -9,18 +9,18 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from cilia.allocation.catalog import Catalog, key_of
-from cilia.allocation.index import Index, assign
-from cilia.concurrency.time_slice import Steps
 from cilia.contracts.gateway_routes import GatewayRoute
 from cilia.contracts.gateway_secrets import MISSING, SecretAccess, SecretCheck
 from cilia.contracts.gateways import GatewayKey, GatewayListener, GatewayObjectStatus, GatewayPart, GatewayWorkload
 from cilia.contracts.kinds import KINDS, kind_of
 from cilia.contracts.service_objects import ServiceObject, ServiceSpec
 from cilia.contracts.services import ServiceType
-from cilia.gateway.facts import read_ports
-from cilia.gateway.inputs import Changes, GatewaySettings, SecretFacts, ServiceFacts, Serving
-from cilia.gateway.resolver import Resolver
+from cilia.model.allocation.catalog import Catalog, key_of
+from cilia.model.allocation.index import Index, assign
+from cilia.model.gateway.facts import read_ports
+from cilia.model.gateway.inputs import Changes, GatewaySettings, SecretFacts, ServiceFacts, Serving
+from cilia.model.gateway.resolver import Resolver
+from cilia.runtime.concurrency.time_slice import Steps
 from services.loadbalancer.gateways.reports import Report, digest_of
 from services.loadbalancer.gateways.statuses import describe_problems, describe_unprogrammed, with_pending
 from services.loadbalancer.state.readers import gateway_object

@@ -7,15 +7,15 @@ from functools import lru_cache
 from heapq import nsmallest
 from typing import cast
 
-from cilia.allocation.catalog import Catalog, key_of
-from cilia.balancing.parse import parse_objects
 from cilia.contracts.gateway_labels import replica_labels
 from cilia.contracts.gateways import GATEWAY_LABEL, GatewayWorkload
 from cilia.contracts.names import is_label
 from cilia.contracts.service_objects import ServiceObject
 from cilia.contracts.specs import Spec
-from cilia.gateway.objects import Namespace
-from cilia.policy.errors import BadPolicy
+from cilia.manifests.errors import BadPolicy
+from cilia.model.allocation.catalog import Catalog, key_of
+from cilia.model.balancing.parse import parse_objects
+from cilia.model.gateway.objects import Namespace
 from services.loadbalancer.state.placements import Placement, read_placement
 from services.loadbalancer.state.topology import Topology, ring_point
 

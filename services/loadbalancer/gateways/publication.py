@@ -7,16 +7,16 @@ from typing import Final, TypeVar
 from nats.aio.msg import Msg
 
 from cilia.bus import Bus
-from cilia.concurrency.notify import Broadcast, Signal
 from cilia.contracts.gateways import GATEWAY_STATUS, GATEWAY_WORKLOADS, GATEWAYS, gateway_shard
 from cilia.contracts.principals import Role
 from cilia.contracts.recovery import Checkpoint
 from cilia.contracts.tables import Table
-from cilia.gateway import inputs
-from cilia.kvstore import Changes, Reset
-from cilia.replica.barrier import Barrier
-from cilia.replica.informer import commit_step
-from cilia.replica.optional_tables import OptionalTables
+from cilia.model.gateway import inputs
+from cilia.runtime.concurrency.notify import Broadcast, Signal
+from cilia.store.kvstore import Changes, Reset
+from cilia.store.replica.barrier import Barrier
+from cilia.store.replica.informer import commit_step
+from cilia.store.replica.optional_tables import OptionalTables
 from cilia.table.publisher import TablePublisher
 
 K = TypeVar("K")

@@ -9,11 +9,11 @@ from msgspec import Struct
 from msgspec.json import encode
 from msgspec.structs import replace
 
+from cilia.bus.rpc.node_poll import summarize_reasons
 from cilia.contracts.gateway_routes import Pairs
 from cilia.contracts.gateways import GatewayListener, GatewayReplicas
 from cilia.contracts.ids import NodeName
-from cilia.errors import Failure
-from cilia.rpc.node_poll import summarize_reasons
+from cilia.runtime.errors import Failure
 
 GRACE_SECONDS: Final = 30.0
 """Time for an agent's restart or a replica's start, before the status reports it."""

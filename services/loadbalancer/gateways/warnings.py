@@ -4,11 +4,11 @@ import heapq
 from collections.abc import Iterator, Mapping
 from typing import Final
 
-from cilia.concurrency.time_slice import Steps
 from cilia.contracts.gateways import GatewayObjectStatus
 from cilia.contracts.kinds import kind_of
 from cilia.contracts.names import display_key
 from cilia.contracts.service_objects import ServiceObject
+from cilia.runtime.concurrency.time_slice import Steps
 from services.loadbalancer.gateways.derivation import GatewayTables
 from services.loadbalancer.gateways.statuses import describe_problems
 from services.loadbalancer.state.readers import gateway_object

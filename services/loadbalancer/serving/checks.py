@@ -10,11 +10,11 @@ from typing import Final
 
 from msgspec.json import encode
 
-from cilia.allocation.catalog import key_of
-from cilia.concurrency.notify import Wakeup
 from cilia.contracts.gateway_secrets import SecretAccess, access_keys
-from cilia.errors import Unavailable
-from cilia.kvstore import KvstoreError
+from cilia.model.allocation.catalog import key_of
+from cilia.runtime.concurrency.notify import Wakeup
+from cilia.runtime.errors import Unavailable
+from cilia.store.kvstore import KvstoreError
 from services.loadbalancer.gateways.reports import GRACE_SECONDS, Report, digest_of, next_report
 from services.loadbalancer.informer import Informer
 from services.loadbalancer.serving.surveys import survey_replicas

@@ -2,9 +2,9 @@
 
 from typing import Final
 
+from cilia.bus.rpc.fanout import Fanout
 from cilia.contracts.gateways import AGENT_GATEWAY_AWAIT, GATEWAY_LABEL, AwaitGateway
 from cilia.contracts.services import BackendState
-from cilia.rpc.fanout import Fanout
 from services.loadbalancer.gateways.reports import ReplicaPod, Survey
 from services.loadbalancer.informer import Informer
 from services.loadbalancer.tables.cache import Cache

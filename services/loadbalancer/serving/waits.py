@@ -4,13 +4,13 @@ import asyncio
 import time
 from collections.abc import Collection, Iterator
 
-from cilia.concurrency.backoff import Backoff
 from cilia.contracts.gateway_secrets import SecretCheck
 from cilia.contracts.gateways import GatewayKey
 from cilia.contracts.ids import NodeName
 from cilia.contracts.kinds import kind_of
 from cilia.contracts.names import display_key
-from cilia.gateway.facts import read_ports
+from cilia.model.gateway.facts import read_ports
+from cilia.runtime.concurrency.backoff import Backoff
 from services.loadbalancer.gateways.derivation import GATEWAY_KINDS
 from services.loadbalancer.gateways.placement import is_service_current
 from services.loadbalancer.gateways.publication import GATEWAYS_NOT_PERMITTED

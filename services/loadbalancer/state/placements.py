@@ -4,7 +4,7 @@ from typing import Final, NamedTuple
 
 from cilia.contracts.principals import Role
 from cilia.contracts.service_objects import ServiceObject
-from cilia.policy.stored.recovery import decode_document, lenient_mapping
+from cilia.model.policy.stored.recovery import decode_document, lenient_mapping
 
 GATEWAY_AUTHOR: Final = Role.LOADBALANCER.value
 """The author of gateways' Services. The annotations mean nothing on other Services."""

@@ -9,14 +9,14 @@ from typing import Final
 
 import msgspec
 
-from cilia.allocation.index import Index, assign
-from cilia.concurrency.split_dict import SplitDict
-from cilia.concurrency.time_slice import Steps, drain
 from cilia.contracts.announcements import selects
 from cilia.contracts.gateway_labels import GATEWAY_KEY
 from cilia.contracts.labels import DEFAULT_SOURCE, NAMESPACE, from_canonical
 from cilia.contracts.service_objects import ServiceSpec
 from cilia.contracts.tables import Endpoint
+from cilia.model.allocation.index import Index, assign
+from cilia.runtime.concurrency.split_dict import SplitDict
+from cilia.runtime.concurrency.time_slice import Steps, drain
 
 Terms = tuple[str, ...]
 """Labels within a namespace, ``<namespace> <key>=<value>`` each."""

@@ -9,10 +9,6 @@ from typing import cast
 from msgspec.json import decode
 from msgspec.structs import replace
 
-from cilia.allocation.catalog import BalancerPool
-from cilia.allocation.pod_pools import check_stored
-from cilia.allocation.records import Allocation
-from cilia.balancing.parse import parse_object
 from cilia.contracts.announcement_objects import AdvertisementSpec, ClusterConfigSpec, L2PolicySpec, PeerConfigSpec
 from cilia.contracts.announcements import selects
 from cilia.contracts.kinds import edition_of
@@ -21,11 +17,15 @@ from cilia.contracts.pod_pools import PodPoolSpec
 from cilia.contracts.redirects import RedirectSpec
 from cilia.contracts.service_objects import AnySpec, PoolSpec, ServiceObject, ServiceSpec, SliceSpec
 from cilia.contracts.tables import Endpoint, PolicyObject
-from cilia.gateway.objects import GatewayObject
-from cilia.net.spans import ip_to_int
-from cilia.policy.errors import BadPolicy
-from cilia.policy.language.documents import Document, Field
-from cilia.policy.stored.recovery import decode_document, lenient_mapping
+from cilia.manifests.documents import Document, Field
+from cilia.manifests.errors import BadPolicy
+from cilia.model.allocation.catalog import BalancerPool
+from cilia.model.allocation.pod_pools import check_stored
+from cilia.model.allocation.records import Allocation
+from cilia.model.balancing.parse import parse_object
+from cilia.model.gateway.objects import GatewayObject
+from cilia.model.policy.stored.recovery import decode_document, lenient_mapping
+from cilia.runtime.net.spans import ip_to_int
 
 log = logging.getLogger(__name__)
 

@@ -9,10 +9,10 @@ from typing import Final
 
 from msgspec.json import decode
 
-from cilia.allocation.index import Index
 from cilia.contracts.mesh import SharedBackend, Standing
 from cilia.contracts.names import is_label, is_subdomain
-from cilia.net.spans import int_to_ip, ip_to_int
+from cilia.model.allocation.index import Index
+from cilia.runtime.net.spans import int_to_ip, ip_to_int
 
 MAX_NAME_LENGTH: Final = 253
 

@@ -9,10 +9,10 @@ from typing import Final, NamedTuple
 
 import msgspec
 
-from cilia.allocation.index import Index, assign
 from cilia.contracts.services import ZONE_LABEL
 from cilia.contracts.tables import Node
-from cilia.net.spans import Span, ip_to_int
+from cilia.model.allocation.index import Index, assign
+from cilia.runtime.net.spans import Span, ip_to_int
 
 HASHES: Final = 1 << 56
 RING: Final = Span(HASHES, 2 * HASHES - 1)

@@ -12,13 +12,6 @@ from typing import Final, TypeVar
 
 from msgspec.json import Decoder, decode
 
-from cilia.allocation.candidates import Candidates
-from cilia.allocation.catalog import Catalog, key_of
-from cilia.allocation.index import assign
-from cilia.allocation.networks import PodPool
-from cilia.allocation.pod_pools import AddressSpace
-from cilia.allocation.records import Claim, Mark
-from cilia.concurrency.time_slice import Steps
 from cilia.contracts.announcement_objects import AdvertisementSpec
 from cilia.contracts.announcements import Condition
 from cilia.contracts.gateway_secrets import SecretAccess, SecretCheck, access_keys, check_keys
@@ -29,11 +22,18 @@ from cilia.contracts.pod_pools import PodPoolSpec
 from cilia.contracts.redirects import RedirectSpec
 from cilia.contracts.service_objects import PoolSpec
 from cilia.contracts.tables import Node
-from cilia.gateway.inputs import GatewaySettings
-from cilia.kvstore import Event, Record
-from cilia.net.spans import Span, ip_to_int
-from cilia.policy.language.cluster_policy import KCNP
-from cilia.replica.unreadable import Unreadable
+from cilia.model.allocation.candidates import Candidates
+from cilia.model.allocation.catalog import Catalog, key_of
+from cilia.model.allocation.index import assign
+from cilia.model.allocation.networks import PodPool
+from cilia.model.allocation.pod_pools import AddressSpace
+from cilia.model.allocation.records import Claim, Mark
+from cilia.model.gateway.inputs import GatewaySettings
+from cilia.model.policy.language.cluster_policy import KCNP
+from cilia.runtime.concurrency.time_slice import Steps
+from cilia.runtime.net.spans import Span, ip_to_int
+from cilia.store.kvstore import Event, Record
+from cilia.store.replica.unreadable import Unreadable
 from services.loadbalancer.advertising.derivation import AnnouncementTables
 from services.loadbalancer.egress.derivation import EgressTables, PolicyReport
 from services.loadbalancer.gateways.derivation import GatewayTables

@@ -4,10 +4,10 @@ from collections.abc import Container, Iterator, Mapping
 from operator import attrgetter
 from typing import Final
 
-from cilia.allocation.index import assign
-from cilia.allocation.records import Mark
 from cilia.contracts.services import Backend, BackendKey, BackendState, Service
-from cilia.net.spans import ip_to_int
+from cilia.model.allocation.index import assign
+from cilia.model.allocation.records import Mark
+from cilia.runtime.net.spans import ip_to_int
 from services.loadbalancer.state.topology import Topology, node_point, ring_point
 from services.loadbalancer.tables.members import SEVERITY, Member
 from services.loadbalancer.tables.quota import RemoteBackendQueues

@@ -2,7 +2,6 @@
 
 from collections.abc import Collection, Iterator
 
-from cilia.allocation.catalog import service_of
 from cilia.contracts.announcement_objects import L2PolicySpec
 from cilia.contracts.loadbalancer import ServiceScope
 from cilia.contracts.names import display_key
@@ -10,6 +9,7 @@ from cilia.contracts.pod_pools import PodPoolSpec
 from cilia.contracts.redirects import RedirectSpec
 from cilia.contracts.service_objects import PoolSpec, ServiceSpec, SliceSpec
 from cilia.contracts.services import NODE_CLASS
+from cilia.model.allocation.catalog import service_of
 from services.loadbalancer.tables.cache import Cache
 
 

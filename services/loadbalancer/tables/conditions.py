@@ -2,11 +2,11 @@
 
 from typing import Final
 
-from cilia.allocation.index import assign
-from cilia.allocation.pod_pools import AddressSpace, PoolConflict
-from cilia.balancing.warnings import describe_unused_parts
 from cilia.contracts.announcements import Condition
 from cilia.contracts.pod_pools import PodPoolSpec
+from cilia.model.allocation.index import assign
+from cilia.model.allocation.pod_pools import AddressSpace, PoolConflict
+from cilia.model.balancing.warnings import describe_unused_parts
 
 READY: Final = "Ready"
 

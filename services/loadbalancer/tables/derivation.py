@@ -11,14 +11,14 @@ from typing import Final, NamedTuple
 
 from msgspec.structs import replace
 
-from cilia.allocation.catalog import Catalog, key_of, pool_with
-from cilia.allocation.entry_counts import NO_ENTRIES, EntryCounts, adjust_total, required_entries
-from cilia.allocation.index import Index, assign
-from cilia.concurrency.time_slice import Steps, drain
 from cilia.contracts.mesh import SharedBackend
 from cilia.contracts.node_addresses import API_SERVICE
 from cilia.contracts.services import Backend, BackendKey, BackendState, Service, ServiceType
-from cilia.net.spans import Span
+from cilia.model.allocation.catalog import Catalog, key_of, pool_with
+from cilia.model.allocation.entry_counts import NO_ENTRIES, EntryCounts, adjust_total, required_entries
+from cilia.model.allocation.index import Index, assign
+from cilia.runtime.concurrency.time_slice import Steps, drain
+from cilia.runtime.net.spans import Span
 from services.loadbalancer.state.placements import Placement, read_placement
 from services.loadbalancer.state.pods import Pod, Pods
 from services.loadbalancer.state.readers import balancer_class_of

@@ -10,12 +10,12 @@ from collections.abc import Collection
 from msgspec import DecodeError
 from msgspec.json import decode
 
-from cilia.allocation.catalog import BalancerPool, pool_with
 from cilia.contracts.announcements import Condition
 from cilia.contracts.services import Service
 from cilia.contracts.tables import PolicyObject
-from cilia.dns.resolv_conf import DNS_PORT
-from cilia.policy.stored.recovery import load_policy
+from cilia.model.allocation.catalog import BalancerPool, pool_with
+from cilia.model.dns.resolv_conf import DNS_PORT
+from cilia.model.policy.stored.recovery import load_policy
 from services.loadbalancer.tables.conditions import ready_condition
 
 

@@ -13,7 +13,7 @@ from cilia.contracts.protocols import protocol_name
 from cilia.contracts.service_objects import ListedBackend, ServiceSpec, SliceSpec
 from cilia.contracts.services import BackendState, Service, ServicePort
 from cilia.contracts.tables import Endpoint
-from cilia.net.spans import family_of
+from cilia.runtime.net.spans import family_of
 from services.loadbalancer.state.pods import Pod, Pods
 
 SEVERITY: Final = (

@@ -12,10 +12,10 @@ from bisect import bisect_left, insort
 from collections.abc import Iterator
 from typing import Final
 
-from cilia.allocation.entry_counts import MAPS, NO_ENTRIES, EntryCounts, adjust_total, required_entries
-from cilia.allocation.index import assign
 from cilia.contracts.services import MAX_BACKENDS, Service
-from cilia.net.spans import family_of
+from cilia.model.allocation.entry_counts import MAPS, NO_ENTRIES, EntryCounts, adjust_total, required_entries
+from cilia.model.allocation.index import assign
+from cilia.runtime.net.spans import family_of
 from services.loadbalancer.tables.members import SEVERITY, Member
 
 LIMITS: Final = (0, *(1 << bits for bits in range(17)))

@@ -4,10 +4,10 @@ from collections import Counter, defaultdict
 from dataclasses import dataclass, field
 from typing import Final
 
-from cilia.concurrency.time_slice import Steps
 from cilia.contracts.services import BackendState, Service
 from cilia.contracts.sharing import Offer, Sharing
-from cilia.net.spans import family_of
+from cilia.runtime.concurrency.time_slice import Steps
+from cilia.runtime.net.spans import family_of
 from services.loadbalancer.tables.cache import Cache
 from services.loadbalancer.tables.candidates import NO_OVERRIDE, BackendCandidates
 

@@ -7,10 +7,10 @@ from collections import Counter
 from collections.abc import Callable, Iterable
 from itertools import chain
 
-from cilia.concurrency.split_dict import SplitDict
-from cilia.concurrency.time_slice import Steps
 from cilia.contracts.keys import ExportKeys
 from cilia.contracts.mesh_service import Counts
+from cilia.runtime.concurrency.split_dict import SplitDict
+from cilia.runtime.concurrency.time_slice import Steps
 
 Write = tuple[str, bytes | None]
 """A key and its value; None deletes the key."""

@@ -14,16 +14,16 @@ from typing import Final
 import msgspec
 from msgspec.structs import asdict, replace
 
-from cilia.concurrency.notify import Wakeup
-from cilia.concurrency.time_slice import collect, run_sliced
 from cilia.contracts.keys import Keys
 from cilia.contracts.mesh import Pulse
 from cilia.contracts.principals import Role
-from cilia.diagnostics.metrics import Metrics, counter
-from cilia.errors import Unavailable
-from cilia.kvstore import Compare, Etcd, Txn, absent, delete, put, unchanged
-from cilia.kvstore.client import LARGE_READ_RETRIES
-from cilia.kvstore.listing import Listing
+from cilia.runtime.concurrency.notify import Wakeup
+from cilia.runtime.concurrency.time_slice import collect, run_sliced
+from cilia.runtime.diagnostics.metrics import Metrics, counter
+from cilia.runtime.errors import Unavailable
+from cilia.store.kvstore import Compare, Etcd, Txn, absent, delete, put, unchanged
+from cilia.store.kvstore.client import LARGE_READ_RETRIES
+from cilia.store.kvstore.listing import Listing
 from services.mesh.config import Config
 from services.mesh.exports.backlog import Backlog, Write
 from services.mesh.exports.shared_backends import SharedBackends

@@ -12,8 +12,6 @@ from typing import Final, Self
 import msgspec
 from msgspec.structs import replace
 
-from cilia.concurrency.split_dict import SplitDict
-from cilia.concurrency.time_slice import Steps, drain
 from cilia.contracts.encryption import Progress
 from cilia.contracts.gateway_labels import INGRESS
 from cilia.contracts.ids import Identity
@@ -22,6 +20,8 @@ from cilia.contracts.label_selectors import LabelSelector
 from cilia.contracts.labels import DEFAULT_SOURCE, NAMESPACE, Label, from_canonical
 from cilia.contracts.mesh import Gateways, Membership
 from cilia.contracts.tables import Endpoint, Node
+from cilia.runtime.concurrency.split_dict import SplitDict
+from cilia.runtime.concurrency.time_slice import Steps, drain
 from services.mesh.config import Config
 from services.mesh.exports.backlog import Backlog
 

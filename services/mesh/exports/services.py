@@ -10,7 +10,7 @@ from typing import TypeVar
 
 from cilia.bus import Bus
 from cilia.contracts.services import BACKENDS, SERVICES
-from cilia.process.lifecycle import Loop
+from cilia.runtime.process.lifecycle import Loop
 from cilia.table.subscriber import ALL, TableSubscriber
 from services.mesh.exports.shared_backends import SharedBackends
 

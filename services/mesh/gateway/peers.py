@@ -10,7 +10,7 @@ from functools import lru_cache
 from typing import Any
 
 from cilia.contracts.principals import Role
-from cilia.net.tls import common_name
+from cilia.runtime.net.tls import common_name
 from services.mesh.gateway.requests import Denied
 
 _read_time = lru_cache(maxsize=1024)(ssl.cert_time_to_seconds)

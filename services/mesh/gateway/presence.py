@@ -12,8 +12,8 @@ from msgspec import Struct
 
 from cilia.contracts.keys import Keys
 from cilia.contracts.mesh import Gateways
-from cilia.errors import Unavailable
-from cilia.kvstore import Etcd, LeaseNotFound, Txn, absent, put, unchanged
+from cilia.runtime.errors import Unavailable
+from cilia.store.kvstore import Etcd, LeaseNotFound, Txn, absent, put, unchanged
 from services.mesh.config import Config
 
 log = logging.getLogger(__name__)

@@ -8,9 +8,9 @@ from typing import Any
 from grpclib.const import Status
 from grpclib.exceptions import GRPCError
 
-from cilia.kvstore.client import MAX_PAGE
-from cilia.kvstore.operations import prefix_end
-from cilia.kvstore.schema import message
+from cilia.store.kvstore.client import MAX_PAGE
+from cilia.store.kvstore.operations import prefix_end
+from cilia.store.kvstore.schema import message
 
 
 class Denied(GRPCError):

@@ -15,11 +15,11 @@ from grpclib.const import Cardinality, Handler, Status
 from grpclib.exceptions import GRPCError
 
 from cilia.contracts.keys import ExportKeys
-from cilia.errors import Unavailable
-from cilia.hubble.connections import Listener, bounded_requests
-from cilia.kvstore.channel import Channel
-from cilia.kvstore.errors import Compacted, KvstoreError, KvstoreRefused, NotAuthorised
-from cilia.kvstore.schema import message
+from cilia.flows.hubble.connections import Listener, bounded_requests
+from cilia.runtime.errors import Unavailable
+from cilia.store.kvstore.channel import Channel
+from cilia.store.kvstore.errors import Compacted, KvstoreError, KvstoreRefused, NotAuthorised
+from cilia.store.kvstore.schema import message
 from services.mesh.gateway.peers import PeerAuthorizer
 from services.mesh.gateway.requests import confine_range, confine_watch
 

@@ -9,11 +9,11 @@ from urllib.parse import urlsplit
 
 from cilia.contracts.keys import ExportKeys
 from cilia.contracts.mesh import endpoints_at
-from cilia.errors import BadConfig
-from cilia.kvstore.channel import Channel
-from cilia.net.listener import listen
-from cilia.net.tls import Credentials
-from cilia.pki.revoked import RevokedSerials
+from cilia.runtime.errors import BadConfig
+from cilia.runtime.net.listener import listen
+from cilia.runtime.net.tls import Credentials
+from cilia.runtime.pki.revoked import RevokedSerials
+from cilia.store.kvstore.channel import Channel
 from services.mesh.config import Config
 from services.mesh.gateway.peers import PeerAuthorizer
 from services.mesh.gateway.server import Gateway, Learn

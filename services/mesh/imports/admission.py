@@ -11,9 +11,9 @@ from collections.abc import Hashable, Iterable, Mapping
 from itertools import islice
 from typing import TypeAlias
 
-from cilia.concurrency.time_slice import Steps
 from cilia.contracts.mesh_service import Counts
-from cilia.net.spans import Span
+from cilia.runtime.concurrency.time_slice import Steps
+from cilia.runtime.net.spans import Span
 from services.mesh.imports.bounds import ImportBounds, sanitise
 from services.mesh.imports.node_addresses import NodeAddresses
 from services.mesh.imports.quota import COUNTED_KINDS, Quota, memory_cost

@@ -12,7 +12,7 @@ from typing import Final
 import msgspec
 
 from cilia.contracts.mesh import Membership
-from cilia.net.spans import Span
+from cilia.runtime.net.spans import Span
 from services.mesh.imports.networks import Networks
 
 ADVICE: Final = "if this is intended, reconnect the cluster"

@@ -10,11 +10,11 @@ import msgspec
 from cilia.contracts.mesh import Remote
 from cilia.contracts.mesh_service import PeerCredentials
 from cilia.contracts.principals import MESH_HOST
-from cilia.errors import BadInput
-from cilia.kvstore import Etcd, EtcdConfig, RemoteEtcd, connect_kvstore
-from cilia.net.tls import KeyPair
-from cilia.pki.authority import expiry
-from cilia.pki.sealing import CannotDecrypt
+from cilia.runtime.errors import BadInput
+from cilia.runtime.net.tls import KeyPair
+from cilia.runtime.pki.authority import expiry
+from cilia.runtime.pki.sealing import CannotDecrypt
+from cilia.store.kvstore import Etcd, EtcdConfig, RemoteEtcd, connect_kvstore
 
 MAX_MESSAGE_BYTES: Final = 32 << 20
 """Maximum size of one response from a remote cluster, and of the changes of one revision."""

@@ -13,11 +13,11 @@ from dataclasses import dataclass, field
 from itertools import count, groupby
 from typing import Final, TypeAlias
 
-from cilia.concurrency.backoff import Backoff
-from cilia.concurrency.time_slice import Steps
 from cilia.contracts.keys import ExportKeys
-from cilia.errors import Failure, Unavailable
-from cilia.kvstore import Batch, Compacted, Etcd, Event, KvstoreRefused, NotAuthorised, Record, Restored
+from cilia.runtime.concurrency.backoff import Backoff
+from cilia.runtime.concurrency.time_slice import Steps
+from cilia.runtime.errors import Failure, Unavailable
+from cilia.store.kvstore import Batch, Compacted, Etcd, Event, KvstoreRefused, NotAuthorised, Record, Restored
 from services.mesh.imports.bounds import ImportBounds, sanitise
 from services.mesh.imports.inbox import Inbox
 from services.mesh.imports.locator import Locator

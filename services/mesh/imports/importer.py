@@ -18,7 +18,7 @@ import msgspec
 from cilia.contracts.mesh import Reach, Remote, Standing, endpoints_at
 from cilia.contracts.mesh_service import RemoteReport
 from cilia.contracts.tables import Node
-from cilia.process.lifecycle import supervise
+from cilia.runtime.process.lifecycle import supervise
 from services.mesh.config import Config
 from services.mesh.imports.admission import Admission, Rows
 from services.mesh.imports.bounds import ImportBounds

@@ -2,7 +2,7 @@
 
 from collections import deque
 
-from cilia.concurrency.notify import Wakeup
+from cilia.runtime.concurrency.notify import Wakeup
 from services.mesh.imports.sync_buffer import ExportTooLarge, Step
 
 

@@ -10,8 +10,8 @@ import msgspec
 
 from cilia.contracts.keys import ExportKeys
 from cilia.contracts.mesh import Remote, endpoints_at
-from cilia.errors import Failure
-from cilia.kvstore import Etcd
+from cilia.runtime.errors import Failure
+from cilia.store.kvstore import Etcd
 from services.mesh.imports.dial import Dial, Dialler
 from services.mesh.imports.remote_gateways import RemoteGateways, read_gateways
 

@@ -5,7 +5,7 @@ from dataclasses import dataclass
 
 from cilia.contracts.mesh import Reach
 from cilia.contracts.mesh_service import RemoteReport
-from cilia.diagnostics.metrics import Metrics, Series
+from cilia.runtime.diagnostics.metrics import Metrics, Series
 from services.mesh.imports.quota import COUNTED_KINDS
 
 

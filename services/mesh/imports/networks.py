@@ -8,7 +8,7 @@ from collections.abc import Iterable
 from socket import AF_INET, AF_INET6, inet_ntop, inet_pton
 from typing import Final
 
-from cilia.net.spans import IPV6_BASE, Span
+from cilia.runtime.net.spans import IPV6_BASE, Span
 
 _MAPPED: Final = Span.of("::ffff:0:0/96")
 """The range of IPv4-mapped IPv6 addresses."""

@@ -10,8 +10,8 @@ import msgspec
 from cilia.contracts.keys import Keys
 from cilia.contracts.mesh import MAX_GATEWAYS, Gateways
 from cilia.contracts.principals import Role
-from cilia.errors import Unavailable
-from cilia.kvstore import Etcd, OutOfSpace, Txn, absent, put, unchanged
+from cilia.runtime.errors import Unavailable
+from cilia.store.kvstore import Etcd, OutOfSpace, Txn, absent, put, unchanged
 from services.mesh.cache import MeshCache
 from services.mesh.imports.networks import Networks, parse_canonical_ip
 

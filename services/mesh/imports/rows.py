@@ -12,15 +12,15 @@ from typing import Final, NamedTuple
 import msgspec
 from msgspec.structs import replace
 
-from cilia.balancing.fields import MAX_WEIGHT
-from cilia.balancing.ports import MAX_PORTS
 from cilia.contracts.encryption import Progress, key_problem
 from cilia.contracts.ids import NodeName
 from cilia.contracts.labels import CLUSTER, DEFAULT_SOURCE, NAMED_PORT, Label, canonical, parse_labels
 from cilia.contracts.mesh import SharedBackend, remote_node
 from cilia.contracts.names import is_label, is_owner, is_subdomain
 from cilia.contracts.tables import Endpoint, Node
-from cilia.net.spans import Span
+from cilia.model.balancing.fields import MAX_WEIGHT
+from cilia.model.balancing.ports import MAX_PORTS
+from cilia.runtime.net.spans import Span
 from services.mesh.imports.bounds import ADVICE, ImportBounds, sanitise
 from services.mesh.imports.networks import parse_canonical_ip
 

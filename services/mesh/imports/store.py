@@ -11,12 +11,12 @@ from typing import Final
 
 import msgspec
 
-from cilia.concurrency.backoff import Backoff
 from cilia.contracts.keys import Keys
 from cilia.contracts.mesh import Standing
-from cilia.errors import Unavailable
-from cilia.kvstore import Compare, Etcd, Limits, Op, OutOfSpace, Txn, delete, get, get_prefix, put, unchanged
-from cilia.replica.vault import Vault
+from cilia.runtime.concurrency.backoff import Backoff
+from cilia.runtime.errors import Unavailable
+from cilia.store.kvstore import Compare, Etcd, Limits, Op, OutOfSpace, Txn, delete, get, get_prefix, put, unchanged
+from cilia.store.replica.vault import Vault
 from services.mesh.imports.admission import Rows
 from services.mesh.imports.rows import KINDS, Kind
 from services.mesh.removal import imported_prefixes, remove_remote

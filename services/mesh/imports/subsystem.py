@@ -12,15 +12,15 @@ from dataclasses import dataclass
 from ipaddress import ip_address
 from typing import Final
 
-from cilia.concurrency.cancellation import cancel_all
-from cilia.concurrency.notify import finishes_within
 from cilia.contracts.ids import history_of
 from cilia.contracts.keys import Keys
 from cilia.contracts.mesh_service import RemoteReport
 from cilia.contracts.tables import Node
-from cilia.diagnostics.metrics import Metrics
-from cilia.kvstore import Compare, Etcd, Txn, absent, unchanged
-from cilia.replica.vault import Vault
+from cilia.runtime.concurrency.cancellation import cancel_all
+from cilia.runtime.concurrency.notify import finishes_within
+from cilia.runtime.diagnostics.metrics import Metrics
+from cilia.store.kvstore import Compare, Etcd, Txn, absent, unchanged
+from cilia.store.replica.vault import Vault
 from services.mesh.cache import Connection, MeshCache
 from services.mesh.config import Config
 from services.mesh.imports.bounds import ImportBounds

@@ -13,7 +13,7 @@ from typing import Final
 import msgspec
 
 from cilia.contracts.mesh import Pulse
-from cilia.errors import Failure
+from cilia.runtime.errors import Failure
 from services.mesh.imports.admission import Rows
 from services.mesh.imports.bounds import ImportBounds
 from services.mesh.imports.quota import memory_cost

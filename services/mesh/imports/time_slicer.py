@@ -10,7 +10,7 @@ import time
 from collections.abc import Callable
 from typing import Final, TypeVar
 
-from cilia.concurrency.time_slice import Steps
+from cilia.runtime.concurrency.time_slice import Steps
 
 T = TypeVar("T")
 

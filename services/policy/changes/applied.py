@@ -9,12 +9,12 @@ import logging
 from collections.abc import Callable
 from typing import Final
 
-from cilia.concurrency.notify import Broadcast
 from cilia.contracts.origins import is_imported
 from cilia.contracts.recovery import APPLIED, DIRECTORY
-from cilia.errors import Unavailable
-from cilia.kvstore.errors import KvstoreError
-from cilia.replica.marks import Step
+from cilia.runtime.concurrency.notify import Broadcast
+from cilia.runtime.errors import Unavailable
+from cilia.store.kvstore.errors import KvstoreError
+from cilia.store.replica.marks import Step
 from services.policy.resolution.informer import PolicyInformer
 
 log = logging.getLogger(__name__)

@@ -10,7 +10,7 @@ import msgspec
 
 from cilia.contracts.encryption import Phase, Plan
 from cilia.contracts.messages import Problem, ProblemCode
-from cilia.errors import Refused
+from cilia.runtime.errors import Refused
 from services.policy.changes.reading import ParsedPolicies
 from services.policy.changes.store import Store
 

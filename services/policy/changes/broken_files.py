@@ -13,14 +13,14 @@ from typing import Final
 
 from msgspec.structs import replace
 
+from cilia.bus.rpc.calls import Calls
 from cilia.contracts.inspection import POLICY_SUMMARY, PolicySummary
 from cilia.contracts.keys import Keys
 from cilia.contracts.messages import Empty
 from cilia.contracts.policies import POLICY_SYNC, PoliciesChanged, SyncPolicies
-from cilia.errors import Unavailable
-from cilia.kvstore import Etcd
-from cilia.kvstore.errors import KvstoreError
-from cilia.rpc.calls import Calls
+from cilia.runtime.errors import Unavailable
+from cilia.store.kvstore import Etcd
+from cilia.store.kvstore.errors import KvstoreError
 
 log = logging.getLogger(__name__)
 
@@ -46,7 +46,7 @@ class BrokenFiles:
 
     @property
     def calls(self) -> Calls:
-        """The calls, for :func:`cilia.rpc.calls.serve`."""
+        """The calls, for :func:`cilia.bus.rpc.calls.serve`."""
         return {**POLICY_SYNC.handled_by(self.sync), **POLICY_SUMMARY.handled_by(self.summary)}
 
     async def sync(self, request: SyncPolicies) -> PoliciesChanged:

@@ -19,16 +19,16 @@ from typing import Final
 
 from cilia.abi.enums import PolicyLimit
 from cilia.bus import Bus
-from cilia.concurrency.time_slice import run_sliced
+from cilia.bus.rpc.fanout import Fanout
 from cilia.contracts.agent import AGENT_MAP_LIST, MapList
 from cilia.contracts.ids import Identity, NodeName
 from cilia.contracts.messages import Empty
 from cilia.contracts.policies import NodeForecast
 from cilia.contracts.tables import policy_cookie
-from cilia.errors import Failure
-from cilia.name_capacity import NameCapacity, NameUsage, NodePatterns
-from cilia.policy.engine.names import NameLists
-from cilia.rpc.fanout import Fanout
+from cilia.model.name_capacity import NameCapacity, NameUsage, NodePatterns
+from cilia.model.policy.engine.names import NameLists
+from cilia.runtime.concurrency.time_slice import run_sliced
+from cilia.runtime.errors import Failure
 from services.policy.changes.errors import TooManyEntries, TooManyHttpRules
 from services.policy.changes.measurement import Measurement
 from services.policy.resolution.dry_run import DesiredPolicies, EntriesNeeded, EntryCounts

@@ -4,9 +4,9 @@ from collections.abc import Sequence
 from contextlib import suppress
 
 from cilia.contracts.policies import ChangeAction, PoliciesChanged
-from cilia.errors import Unavailable
-from cilia.policy.engine.rules import Policy
-from cilia.policy.language.name_warnings import dependent_specs, missing_dns_rules
+from cilia.model.policy.engine.rules import Policy
+from cilia.model.policy.language.name_warnings import dependent_specs, missing_dns_rules
+from cilia.runtime.errors import Unavailable
 from services.policy.resolution.informer import PolicyInformer
 
 

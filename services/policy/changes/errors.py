@@ -20,8 +20,8 @@ from cilia.contracts.ids import Identity
 from cilia.contracts.messages import Problem, ProblemCode
 from cilia.contracts.policies import NodeForecast
 from cilia.contracts.tables import PolicyObject
-from cilia.errors import Refused
-from cilia.kvstore import TransactionTooLarge
+from cilia.runtime.errors import Refused
+from cilia.store.kvstore import TransactionTooLarge
 
 MAX_POLICIES: Final = 50_000
 """Maximum number of policies in a cluster. Kubernetes and watched directories may exceed it."""

@@ -9,10 +9,10 @@ from functools import partial
 from heapq import nlargest
 from typing import Final
 
-from cilia.concurrency.time_slice import run_sliced
 from cilia.contracts.ids import Identity, NodeName
 from cilia.contracts.policies import NodeForecast
-from cilia.policy.engine.events import HostVersionPut
+from cilia.model.policy.engine.events import HostVersionPut
+from cilia.runtime.concurrency.time_slice import run_sliced
 from services.policy.changes.errors import TooManyEntries
 from services.policy.hosts.catalog import Catalog
 from services.policy.hosts.contents import VersionContents

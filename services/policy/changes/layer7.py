@@ -11,17 +11,17 @@ from typing import Final
 
 import msgspec
 
-from cilia.concurrency.time_slice import run_sync
 from cilia.contracts.ids import Identity, NodeName
 from cilia.contracts.messages import Problem, ProblemCode
 from cilia.contracts.tables import Node
-from cilia.errors import Refused
-from cilia.kvstore import Txn, get
-from cilia.policy.engine.engine import Engine
-from cilia.policy.engine.layer7 import OVERFLOW_TEXT
-from cilia.policy.engine.rules import Policy
-from cilia.policy.engine.secret_scope import find_foreign_secret
-from cilia.policy.language.http_warnings import overlap_warnings
+from cilia.model.policy.engine.engine import Engine
+from cilia.model.policy.engine.layer7 import OVERFLOW_TEXT
+from cilia.model.policy.engine.rules import Policy
+from cilia.model.policy.engine.secret_scope import find_foreign_secret
+from cilia.model.policy.language.http_warnings import overlap_warnings
+from cilia.runtime.concurrency.time_slice import run_sync
+from cilia.runtime.errors import Refused
+from cilia.store.kvstore import Txn, get
 from services.policy.changes.reading import ParsedPolicies
 from services.policy.resolution.informer import PolicyInformer
 

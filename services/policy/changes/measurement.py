@@ -10,12 +10,12 @@ from collections import deque
 from collections.abc import AsyncIterator, Callable, Collection, Iterable, Set
 from typing import Final, NamedTuple, TypeVar
 
-from cilia.concurrency.time_slice import TimeSlice
 from cilia.contracts.ids import Identity, NodeName
 from cilia.contracts.shared_sets import REFERENCE_KEYS
-from cilia.name_capacity import NodePatterns
-from cilia.policy.engine.engine import Engine
-from cilia.policy.engine.layer7 import capacity_problem
+from cilia.model.name_capacity import NodePatterns
+from cilia.model.policy.engine.engine import Engine
+from cilia.model.policy.engine.layer7 import capacity_problem
+from cilia.runtime.concurrency.time_slice import TimeSlice
 from services.policy.resolution.dry_run import DesiredPolicies, EntriesNeeded, Extent
 from services.policy.resolution.engine_lock import EngineLock
 from services.policy.resolution.identity_nodes import IdentityNodes

@@ -10,10 +10,10 @@ from msgspec.structs import replace
 from cilia.contracts.origins import Fence, is_imported
 from cilia.contracts.policies import ChangeAction, PolicyChange, SyncPolicies
 from cilia.contracts.tables import PolicyObject, policy_object_key
-from cilia.diagnostics.telemetry import traceparent
-from cilia.policy.stored.policies import prefixes_of
-from cilia.policy.stored.recovery import load_policy
-from cilia.replica.origins import OtherOrigin
+from cilia.model.policy.stored.policies import prefixes_of
+from cilia.model.policy.stored.recovery import load_policy
+from cilia.runtime.diagnostics.telemetry import traceparent
+from cilia.store.replica.origins import OtherOrigin
 from services.policy.changes.errors import ConcurrentChange, NoSuchPolicies, OwnedByOthers
 from services.policy.resolution.dry_run import DesiredPolicies
 from services.policy.resolution.stored import StoredPolicy

@@ -14,15 +14,15 @@ from dataclasses import dataclass
 from typing import Final
 
 from cilia.bus import Bus
-from cilia.concurrency.notify import finishes_within
+from cilia.bus.rpc.fanout import Fanout
 from cilia.contracts.agent import AGENT_PREFIXES_WAIT, AwaitPrefixes
 from cilia.contracts.calls import Call, Q
 from cilia.contracts.identity_service import IDENTITY_PREFIXES, AllocatePrefixes
 from cilia.contracts.ids import Revision
 from cilia.contracts.messages import Empty
 from cilia.contracts.node_addresses import AGENT_NODES_WAIT, AwaitNodeAddresses, Criterion, CriterionKind
-from cilia.policy.stored.policies import has_unlisted_criteria, node_criteria_of
-from cilia.rpc.fanout import Fanout
+from cilia.model.policy.stored.policies import has_unlisted_criteria, node_criteria_of
+from cilia.runtime.concurrency.notify import finishes_within
 from services.policy.resolution.dry_run import DesiredPolicies
 from services.policy.resolution.identity_nodes import IdentityNodes
 

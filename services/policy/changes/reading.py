@@ -7,15 +7,15 @@ from dataclasses import dataclass, field
 from cilia.contracts.messages import Problem, ProblemCode
 from cilia.contracts.policies import ApplyPolicies, ChangeOfPolicies
 from cilia.contracts.tables import PolicyObject
-from cilia.diagnostics.telemetry import traceparent
-from cilia.errors import Refused
-from cilia.policy.engine.rules import Policy
-from cilia.policy.errors import BadPolicy
-from cilia.policy.language.hosts import node_selector_paths
-from cilia.policy.language.parse import find_oversized, parse_policies, put_in_shadow
-from cilia.policy.language.warnings import policy_warnings
-from cilia.policy.stored.policies import prefixes_of
-from cilia.replica.history import check_text
+from cilia.manifests.errors import BadPolicy
+from cilia.model.policy.engine.rules import Policy
+from cilia.model.policy.language.hosts import node_selector_paths
+from cilia.model.policy.language.parse import find_oversized, parse_policies, put_in_shadow
+from cilia.model.policy.language.warnings import policy_warnings
+from cilia.model.policy.stored.policies import prefixes_of
+from cilia.runtime.diagnostics.telemetry import traceparent
+from cilia.runtime.errors import Refused
+from cilia.store.replica.history import check_text
 from services.policy.changes.plan import ChangeCause
 from services.policy.hosts.progress import FIREWALL_OFF
 from services.policy.resolution.parse_cache import ParseCache

@@ -8,8 +8,6 @@ from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Final, Protocol
 
-from cilia.concurrency.backoff import Backoff
-from cilia.concurrency.keyed_lock import KeyedLock
 from cilia.contracts.history import HistoryQuery, RevertPolicies, RollbackPolicies
 from cilia.contracts.ids import Revision
 from cilia.contracts.keys import Keys
@@ -23,9 +21,11 @@ from cilia.contracts.policies import (
     SyncPolicies,
 )
 from cilia.contracts.tables import PolicyObject
-from cilia.kvstore import Etcd, TransactionTooLarge, Txn, TxnResult, get
-from cilia.replica.history import History
-from cilia.replica.origins import require_fence
+from cilia.runtime.concurrency.backoff import Backoff
+from cilia.runtime.concurrency.keyed_lock import KeyedLock
+from cilia.store.kvstore import Etcd, TransactionTooLarge, Txn, TxnResult, get
+from cilia.store.replica.history import History
+from cilia.store.replica.origins import require_fence
 from services.policy.changes.errors import (
     ATTEMPTS,
     MAX_POLICIES,

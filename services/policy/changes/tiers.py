@@ -6,10 +6,10 @@ from functools import partial
 from typing import Final
 
 from cilia.contracts.policies import ChangeAction, PoliciesChanged
-from cilia.errors import Unavailable
-from cilia.policy.engine.rules import Policy
-from cilia.policy.explain.tier_warnings import TierWarnings
-from cilia.policy.language.cluster_policy import KCNP
+from cilia.model.policy.engine.rules import Policy
+from cilia.model.policy.explain.tier_warnings import TierWarnings
+from cilia.model.policy.language.cluster_policy import KCNP
+from cilia.runtime.errors import Unavailable
 from services.policy.resolution.informer import PolicyInformer
 
 MAX_CHECKED: Final = 100

@@ -10,11 +10,11 @@ from cilia.contracts.ids import Revision
 from cilia.contracts.keys import Cause, Keys
 from cilia.contracts.principals import Role
 from cilia.contracts.tables import PolicyObject
-from cilia.diagnostics.telemetry import traceparent
-from cilia.kvstore import Compare, Op, Record, Txn, absent, delete, put, unchanged
-from cilia.policy.stored.policies import unreadable_row
-from cilia.replica.history import record_change
-from cilia.replica.origins import fence_conditions
+from cilia.model.policy.stored.policies import unreadable_row
+from cilia.runtime.diagnostics.telemetry import traceparent
+from cilia.store.kvstore import Compare, Op, Record, Txn, absent, delete, put, unchanged
+from cilia.store.replica.history import record_change
+from cilia.store.replica.origins import fence_conditions
 from services.policy.changes.plan import ChangeCause, ChangePlan
 from services.policy.resolution.stored import StoredPolicy
 

@@ -7,8 +7,8 @@ from msgspec.structs import replace
 from cilia.contracts.ids import history_of
 from cilia.contracts.policies import PoliciesChanged, SyncPolicies
 from cilia.contracts.recovery import DIRECTORY
-from cilia.replica.barrier import Barrier, Recovering
-from cilia.replica.marks import Step
+from cilia.store.replica.barrier import Barrier, Recovering
+from cilia.store.replica.marks import Step
 from services.policy.changes.broken_files import broken_files_of
 
 

@@ -9,13 +9,13 @@ from collections.abc import Container, Iterable, Mapping
 from functools import reduce
 from operator import or_
 
-from cilia.concurrency.time_slice import Steps
 from cilia.contracts.gateway_denials import DenialGroup
 from cilia.contracts.ids import Identity
-from cilia.policy.engine.bound_specs import BoundSpec
-from cilia.policy.engine.engine import Engine
-from cilia.policy.engine.explicit_denials import Destination, DestinationIndex, deciding_specs, denying_specs
-from cilia.policy.engine.selectors import Peer, excludes_pods
+from cilia.model.policy.engine.bound_specs import BoundSpec
+from cilia.model.policy.engine.engine import Engine
+from cilia.model.policy.engine.explicit_denials import Destination, DestinationIndex, deciding_specs, denying_specs
+from cilia.model.policy.engine.selectors import Peer, excludes_pods
+from cilia.runtime.concurrency.time_slice import Steps
 from services.policy.gateways.destinations import DestinationFinder
 from services.policy.resolution.gateway_backends import GatewayBackends, GatewayNode
 from services.policy.resolution.resolver import EngineResolver

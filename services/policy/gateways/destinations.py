@@ -9,12 +9,12 @@ from cilia.contracts.ids import Identity
 from cilia.contracts.protocols import IpProtocol
 from cilia.contracts.service_parts import ServicePart
 from cilia.contracts.services import ServicePort
-from cilia.policy.engine.engine import Engine
-from cilia.policy.engine.explicit_denials import Destination
-from cilia.policy.engine.gateways import select_replicas
-from cilia.policy.engine.reserved import labels_of_prefix, world_identity
-from cilia.policy.engine.selectors import Peer, make_peer
-from cilia.policy.engine.service_peers import select_pods
+from cilia.model.policy.engine.engine import Engine
+from cilia.model.policy.engine.explicit_denials import Destination
+from cilia.model.policy.engine.gateways import select_replicas
+from cilia.model.policy.engine.reserved import labels_of_prefix, world_identity
+from cilia.model.policy.engine.selectors import Peer, make_peer
+from cilia.model.policy.engine.service_peers import select_pods
 from services.policy.resolution.gateway_backends import GatewayBackends
 from services.policy.resolution.resolver import EngineResolver
 

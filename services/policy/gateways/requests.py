@@ -14,8 +14,8 @@ from typing import Final
 from msgspec.json import encode
 
 from cilia.bus import Bus
-from cilia.concurrency.notify import Broadcast, finishes_within
-from cilia.concurrency.time_slice import Steps
+from cilia.bus.rpc.fanout import Fanout
+from cilia.bus.rpc.node_poll import NodePoll
 from cilia.contracts.gateway_denials import (
     AGENT_DENIALS_WAIT,
     AwaitDenials,
@@ -26,11 +26,11 @@ from cilia.contracts.gateway_denials import (
 )
 from cilia.contracts.ids import Identity, NodeName, Revision
 from cilia.contracts.messages import Problem, ProblemCode
-from cilia.errors import Refused, Unavailable
-from cilia.kvstore import KvstoreError
-from cilia.policy.engine.gateways import select_replicas
-from cilia.rpc.fanout import Fanout
-from cilia.rpc.node_poll import NodePoll
+from cilia.model.policy.engine.gateways import select_replicas
+from cilia.runtime.concurrency.notify import Broadcast, finishes_within
+from cilia.runtime.concurrency.time_slice import Steps
+from cilia.runtime.errors import Refused, Unavailable
+from cilia.store.kvstore import KvstoreError
 from services.policy.gateways.computation import DenialComputation, Groups
 from services.policy.resolution.gateway_backends import GatewayNode
 from services.policy.resolution.informer import PolicyInformer

@@ -4,7 +4,7 @@ from collections.abc import Awaitable, Callable
 
 from cilia.contracts.explanations import Explained, ExplainFlow
 from cilia.contracts.history import Blamed, Origin
-from cilia.replica.history import History
+from cilia.store.replica.history import History
 from services.policy.history.revisions import find_origin
 
 

@@ -1,7 +1,7 @@
 """Adds an entry to the policy history when etcd was restored, whichever tool restored it.
 
-The leader records etcd's cluster ID and history number (:mod:`cilia.kvstore.history`). ``cilia
-restore`` changes the ID, and a restore that any process notices raises the number.
+The leader records etcd's cluster ID and history number (:mod:`cilia.store.kvstore.history`).
+``cilia restore`` changes the ID, and a restore that any process notices raises the number.
 """
 
 import asyncio
@@ -10,14 +10,14 @@ from typing import Final
 
 import msgspec
 
-from cilia.concurrency.lease_timing import wait_for_tick
 from cilia.contracts.history import PolicyRevision
 from cilia.contracts.keys import Keys
-from cilia.errors import Unavailable
-from cilia.kvstore import Etcd, Txn, put, unchanged
-from cilia.kvstore.errors import KvstoreError
-from cilia.replica.history import record_change
-from cilia.replica.marks import Marks, Step
+from cilia.runtime.concurrency.lease_timing import wait_for_tick
+from cilia.runtime.errors import Unavailable
+from cilia.store.kvstore import Etcd, Txn, put, unchanged
+from cilia.store.kvstore.errors import KvstoreError
+from cilia.store.replica.history import record_change
+from cilia.store.replica.marks import Marks, Step
 
 CHECK_SECONDS: Final = 2.0
 SAME_RESTORE_SECONDS: Final = 60.0

@@ -6,7 +6,7 @@ from typing import Any, Final
 
 from cilia.contracts.history import HistoryRow
 from cilia.contracts.ids import Revision
-from cilia.policy.stored.recovery import decode_document
+from cilia.model.policy.stored.recovery import decode_document
 
 _STEP: Final = re.compile(r"([^.\[\]]+)|\[([^\]]*)\]")
 

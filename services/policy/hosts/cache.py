@@ -6,16 +6,16 @@ from collections.abc import Callable, Collection
 from typing import Final
 
 from cilia.bus import Bus
-from cilia.concurrency.notify import Broadcast
-from cilia.concurrency.time_slice import Steps, run_sliced
 from cilia.contracts.host_policy import HOST_ASSIGNMENTS, NO_VERSION, Host, HostAssignment, HostState
 from cilia.contracts.ids import Identity, NodeName
 from cilia.contracts.keys import Keys
 from cilia.contracts.node_labels import NodeLabels, selectable_labels
 from cilia.contracts.tables import Node, PolicyObject
-from cilia.kvstore import Changes, Reset
-from cilia.replica.informer import commit_step
-from cilia.replica.live_rows import LiveRows
+from cilia.runtime.concurrency.notify import Broadcast
+from cilia.runtime.concurrency.time_slice import Steps, run_sliced
+from cilia.store.kvstore import Changes, Reset
+from cilia.store.replica.informer import commit_step
+from cilia.store.replica.live_rows import LiveRows
 from cilia.table.publisher import TablePublisher
 from services.policy.hosts.catalog import HOST_KINDS, OPEN, Catalog
 from services.policy.hosts.node_index import NodeIndex

@@ -5,18 +5,18 @@ from collections.abc import Iterable, Mapping, Set
 from functools import cache, cached_property
 from typing import Final, NamedTuple
 
-from cilia.concurrency.time_slice import Steps
 from cilia.contracts.host_policy import Part
 from cilia.contracts.ids import NodeName
 from cilia.contracts.kinds import kind_of
 from cilia.contracts.tables import PolicyObject
-from cilia.policy.engine.hosts import depends_on_group, group_selectors
-from cilia.policy.engine.options import Mode
-from cilia.policy.engine.rules import Selector
-from cilia.policy.language.enforcement import ENFORCEMENT
-from cilia.policy.language.parse import CCNP, CIDR_GROUP, enforcement_among
-from cilia.policy.stored.host_versions import freeze_part, select_specs
-from cilia.policy.stored.recovery import load_policy
+from cilia.model.policy.engine.hosts import depends_on_group, group_selectors
+from cilia.model.policy.engine.options import Mode
+from cilia.model.policy.engine.rules import Selector
+from cilia.model.policy.language.enforcement import ENFORCEMENT
+from cilia.model.policy.language.parse import CCNP, CIDR_GROUP, enforcement_among
+from cilia.model.policy.stored.host_versions import freeze_part, select_specs
+from cilia.model.policy.stored.recovery import load_policy
+from cilia.runtime.concurrency.time_slice import Steps
 from services.policy.hosts.node_index import NodeIndex
 from services.policy.hosts.records import Version
 

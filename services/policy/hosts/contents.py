@@ -6,11 +6,11 @@ from dataclasses import dataclass
 from cilia.contracts.host_policy import Part
 from cilia.contracts.ids import Identity
 from cilia.contracts.tables import PolicyObject
-from cilia.policy.engine.events import HostVersionPut
-from cilia.policy.engine.hosts import inline_groups
-from cilia.policy.engine.rules import Policy
-from cilia.policy.stored.host_versions import select_specs
-from cilia.policy.stored.recovery import load_policy
+from cilia.model.policy.engine.events import HostVersionPut
+from cilia.model.policy.engine.hosts import inline_groups
+from cilia.model.policy.engine.rules import Policy
+from cilia.model.policy.stored.host_versions import select_specs
+from cilia.model.policy.stored.recovery import load_policy
 from services.policy.hosts.records import Version
 
 

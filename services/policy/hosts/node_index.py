@@ -3,8 +3,8 @@
 from collections.abc import Iterable, Set
 
 from cilia.contracts.ids import NodeName
-from cilia.policy.engine.hosts import NODE_SOURCES, node_view
-from cilia.policy.engine.rules import Operator, Requirement, Selector
+from cilia.model.policy.engine.hosts import NODE_SOURCES, node_view
+from cilia.model.policy.engine.rules import Operator, Requirement, Selector
 
 
 class NodeIndex:

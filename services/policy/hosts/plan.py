@@ -10,7 +10,7 @@ from msgspec import json, structs
 from cilia.contracts.host_policy import NO_VERSION, HostAssignment
 from cilia.contracts.ids import Identity, NodeName
 from cilia.contracts.tables import PolicyObject
-from cilia.policy.stored.host_versions import is_manual
+from cilia.model.policy.stored.host_versions import is_manual
 from services.policy.config import Config
 from services.policy.hosts.cache import HostCache
 from services.policy.hosts.catalog import OPEN

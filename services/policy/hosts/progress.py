@@ -7,14 +7,14 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from cilia.concurrency.time_slice import Steps, run_sliced
+from cilia.bus.rpc.node_poll import summarize_reasons
 from cilia.contracts.host_policy import Host, HostState
 from cilia.contracts.ids import NodeName
 from cilia.contracts.inspection import Spread
 from cilia.contracts.realisation import NodeRealised, Realised
-from cilia.policy.engine.rules import Selector
-from cilia.policy.language.enforcement import KEY as ENFORCEMENT_KEY
-from cilia.rpc.node_poll import summarize_reasons
+from cilia.model.policy.engine.rules import Selector
+from cilia.model.policy.language.enforcement import KEY as ENFORCEMENT_KEY
+from cilia.runtime.concurrency.time_slice import Steps, run_sliced
 from services.policy.hosts.cache import HostCache
 from services.policy.hosts.catalog import OPEN
 from services.policy.hosts.records import Version

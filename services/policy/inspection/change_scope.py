@@ -6,10 +6,10 @@ from itertools import takewhile
 
 from cilia.contracts.agent import RuleNeeds
 from cilia.contracts.ids import Identity
-from cilia.policy.engine.engine import Engine
-from cilia.policy.engine.rules import Prefix, Spec
-from cilia.policy.engine.service_peers import listed_prefixes
-from cilia.policy.language.enforcement import KEY as ENFORCEMENT_KEY
+from cilia.model.policy.engine.engine import Engine
+from cilia.model.policy.engine.rules import Prefix, Spec
+from cilia.model.policy.engine.service_peers import listed_prefixes
+from cilia.model.policy.language.enforcement import KEY as ENFORCEMENT_KEY
 
 
 @dataclass(frozen=True, slots=True)

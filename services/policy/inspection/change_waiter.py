@@ -12,8 +12,8 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from cilia.concurrency.notify import finishes_within
-from cilia.concurrency.time_slice import TimeSlice
+from cilia.bus.rpc.fanout import Fanout
+from cilia.bus.rpc.node_poll import NO_RESPONSE, NodePoll, summarize_reasons
 from cilia.contracts.agent import (
     AGENT_POLICY_WAIT,
     AGENT_PREFIXES_WAIT,
@@ -24,9 +24,9 @@ from cilia.contracts.agent import (
 )
 from cilia.contracts.ids import NodeName, Revision
 from cilia.contracts.realisation import SERVICE_KEYS, Realised, WaitRealised
-from cilia.errors import Refused
-from cilia.rpc.fanout import Fanout
-from cilia.rpc.node_poll import NO_RESPONSE, NodePoll, summarize_reasons
+from cilia.runtime.concurrency.notify import finishes_within
+from cilia.runtime.concurrency.time_slice import TimeSlice
+from cilia.runtime.errors import Refused
 from services.policy.gateways.requests import GatewayDenials
 from services.policy.hosts.progress import affected_nodes, wait_for_hosts
 from services.policy.inspection.change_scope import ChangeScope, scope_of_policies, scope_of_services

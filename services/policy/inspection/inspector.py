@@ -15,7 +15,7 @@ from typing import Final, TypeVar
 
 from msgspec import structs
 
-from cilia.concurrency.time_slice import TimeSlice, run_sliced
+from cilia.bus.rpc.calls import Calls
 from cilia.contracts import inspection
 from cilia.contracts.ids import Identity, NodeName, Revision
 from cilia.contracts.inspection import (
@@ -34,16 +34,16 @@ from cilia.contracts.inspection import (
 )
 from cilia.contracts.messages import Empty
 from cilia.contracts.tables import PolicyObject, policy_name
-from cilia.policy.engine.options import Mode
-from cilia.policy.engine.rules import Clusters, Selector, ServiceReference
-from cilia.policy.engine.service_peers import peers_of
-from cilia.policy.explain.mismatch import describe_selector, describe_service
-from cilia.policy.explain.subjects import find_isolation, guess_label
-from cilia.policy.language.enforcement import KEY as ENFORCEMENT_KEY
-from cilia.policy.language.enforcement import Enforcement
-from cilia.policy.language.name_warnings import stored_policy_warnings
-from cilia.policy.stored.recovery import load_policy
-from cilia.rpc.calls import Calls
+from cilia.model.policy.engine.options import Mode
+from cilia.model.policy.engine.rules import Clusters, Selector, ServiceReference
+from cilia.model.policy.engine.service_peers import peers_of
+from cilia.model.policy.explain.mismatch import describe_selector, describe_service
+from cilia.model.policy.explain.subjects import find_isolation, guess_label
+from cilia.model.policy.language.enforcement import KEY as ENFORCEMENT_KEY
+from cilia.model.policy.language.enforcement import Enforcement
+from cilia.model.policy.language.name_warnings import stored_policy_warnings
+from cilia.model.policy.stored.recovery import load_policy
+from cilia.runtime.concurrency.time_slice import TimeSlice, run_sliced
 from services.policy.changes.layer7 import stored_layer7_warnings
 from services.policy.changes.plan import object_key
 from services.policy.changes.tiers import tier_warnings
@@ -77,7 +77,7 @@ class Inspector:
 
     @property
     def calls(self) -> Calls:
-        """The calls, for :func:`cilia.rpc.calls.serve`."""
+        """The calls, for :func:`cilia.bus.rpc.calls.serve`."""
         return {
             **inspection.POLICY_STATES.handled_by(self.states),
             **inspection.POLICY_SUMMARY.handled_by(self.summary),

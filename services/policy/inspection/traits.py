@@ -4,13 +4,13 @@ from dataclasses import dataclass
 
 from cilia.contracts.inspection import Condition
 from cilia.contracts.tables import PolicyObject
-from cilia.policy.engine.options import Mode
-from cilia.policy.engine.rules import Selector
-from cilia.policy.language.enforcement import Enforcement
-from cilia.policy.language.hosts import node_selector_paths
-from cilia.policy.language.left_out import LEFT_OUT, read_annotation
-from cilia.policy.language.warnings import MAX_WARNINGS, name_warnings
-from cilia.policy.stored.recovery import load_policy
+from cilia.model.policy.engine.options import Mode
+from cilia.model.policy.engine.rules import Selector
+from cilia.model.policy.language.enforcement import Enforcement
+from cilia.model.policy.language.hosts import node_selector_paths
+from cilia.model.policy.language.left_out import LEFT_OUT, read_annotation
+from cilia.model.policy.language.warnings import MAX_WARNINGS, name_warnings
+from cilia.model.policy.stored.recovery import load_policy
 
 
 @dataclass(frozen=True, slots=True)

@@ -6,12 +6,12 @@ from typing import Any, Final
 import msgspec
 
 from cilia.bus import Bus
-from cilia.concurrency.time_slice import run_sliced
 from cilia.contracts.inspection import InspectPolicies, PolicyState
 from cilia.contracts.tables import PolicyObject, Table
 from cilia.contracts.watches import WATCH_POLICIES, WATCH_POLICY_CONDITIONS, PolicyConditionsItem, PolicyItem
-from cilia.replica.watches.server import CPU_SHARE, REFRESH_SECONDS
-from cilia.replica.watches.view import View
+from cilia.runtime.concurrency.time_slice import run_sliced
+from cilia.store.replica.watches.server import CPU_SHARE, REFRESH_SECONDS
+from cilia.store.replica.watches.view import View
 from cilia.table.publisher import TablePublisher
 from cilia.table.reload import Reload
 from services.policy.inspection.inspector import Inspector

@@ -11,10 +11,10 @@ import msgspec
 from nats.aio.msg import Msg
 
 from cilia.bus import Bus
-from cilia.concurrency.notify import Broadcast
-from cilia.concurrency.time_slice import TimeSlice
 from cilia.contracts.ids import NodeName
 from cilia.contracts.realisation import Acknowledgement
+from cilia.runtime.concurrency.notify import Broadcast
+from cilia.runtime.concurrency.time_slice import TimeSlice
 from services.policy.realisation.ledger import RealisationLedger
 
 log = logging.getLogger(__name__)

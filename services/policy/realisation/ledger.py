@@ -18,11 +18,11 @@ from dataclasses import dataclass
 from itertools import repeat
 from typing import Final
 
-from cilia.concurrency.time_slice import Steps
 from cilia.contracts.ids import Identity, NodeName, Revision
 from cilia.contracts.realisation import Acknowledgement, NodeRealised, Realised
 from cilia.contracts.shared_rules import SHARED_RULES
 from cilia.contracts.shared_sets import is_shared_set
+from cilia.runtime.concurrency.time_slice import Steps
 from services.policy.realisation.hosts import HostSequences
 from services.policy.realisation.placement import IdentityPlacement, endpoint_counter
 from services.policy.realisation.sequences import Sequences, Subjects

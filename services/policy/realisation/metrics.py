@@ -5,10 +5,10 @@ import time
 from collections.abc import Awaitable, Callable
 from typing import Final
 
-from cilia.concurrency.notify import Broadcast
 from cilia.contracts.ids import NodeName, Revision
 from cilia.contracts.realisation import Realised
-from cilia.diagnostics.metrics import Histogram, Metrics
+from cilia.runtime.concurrency.notify import Broadcast
+from cilia.runtime.diagnostics.metrics import Histogram, Metrics
 
 REFRESH_SECONDS: Final = 1.0
 MAX_TIME_FRACTION: Final = 0.05

@@ -5,8 +5,8 @@ from collections.abc import Callable, Mapping, Set
 from itertools import filterfalse
 from typing import Protocol
 
-from cilia.concurrency.time_slice import Steps
 from cilia.contracts.ids import Identity, NodeName
+from cilia.runtime.concurrency.time_slice import Steps
 
 
 class IdentityPlacement(Protocol):

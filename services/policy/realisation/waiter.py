@@ -16,15 +16,15 @@ from typing import Final
 from msgspec.structs import replace
 
 from cilia.bus import Bus
-from cilia.concurrency.notify import Broadcast, finishes_within
-from cilia.concurrency.time_slice import TimeSlice, run_sliced
+from cilia.bus.rpc.fanout import Fanout
+from cilia.bus.rpc.node_poll import summarize_reasons
 from cilia.contracts.agent import AGENT_POLICY_WAIT, AwaitPolicy, PolicyEnforced, RuleNeeds
 from cilia.contracts.ids import Identity, NodeName, Revision
 from cilia.contracts.realisation import Realised, WaitKnown, WaitRealised
-from cilia.errors import Failure
-from cilia.kvstore import Restored
-from cilia.rpc.fanout import Fanout
-from cilia.rpc.node_poll import summarize_reasons
+from cilia.runtime.concurrency.notify import Broadcast, finishes_within
+from cilia.runtime.concurrency.time_slice import TimeSlice, run_sliced
+from cilia.runtime.errors import Failure
+from cilia.store.kvstore import Restored
 from services.policy.realisation.ledger import RealisationLedger
 
 log = logging.getLogger(__name__)

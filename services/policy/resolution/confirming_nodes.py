@@ -1,6 +1,6 @@
 """Lists the nodes that must confirm a new pod's identity before the pod may talk to their pods.
 
-The pod's own agent requests the confirmations (services/agent/pods/endpoint/holds.py). A node that
+The pod's own agent requests the confirmations (services/agent/core/endpoint/holds.py). A node that
 lags still enforces policies that were replaced or deleted, so those count for it too. If this
 replica does not have those policies, the lagging node must confirm every pod.
 """
@@ -14,20 +14,20 @@ from typing import Final
 
 from msgspec.structs import asdict
 
-from cilia.concurrency.notify import Wakeup
-from cilia.concurrency.time_slice import run_sliced
 from cilia.contracts.ids import Identity, NodeName
 from cilia.contracts.labels import BadLabel, Labels, parse_labels
 from cilia.contracts.messages import Problem, ProblemCode
 from cilia.contracts.realisation import ConfirmingNodes, Realised, WaitKnown
 from cilia.contracts.tables import PolicyObject
-from cilia.errors import Refused
-from cilia.policy.engine.options import Mode
-from cilia.policy.engine.rules import Spec
-from cilia.policy.engine.selectors import make_peer
-from cilia.policy.engine.wrong_verdicts import gives_wrong_verdict
-from cilia.policy.language.enforcement import KEY as ENFORCEMENT_KEY
-from cilia.policy.stored.recovery import load_policy
+from cilia.model.policy.engine.options import Mode
+from cilia.model.policy.engine.rules import Spec
+from cilia.model.policy.engine.selectors import make_peer
+from cilia.model.policy.engine.wrong_verdicts import gives_wrong_verdict
+from cilia.model.policy.language.enforcement import KEY as ENFORCEMENT_KEY
+from cilia.model.policy.stored.recovery import load_policy
+from cilia.runtime.concurrency.notify import Wakeup
+from cilia.runtime.concurrency.time_slice import run_sliced
+from cilia.runtime.errors import Refused
 from services.policy.resolution.informer import PolicyInformer
 from services.policy.resolution.parse_cache import ParseCache
 

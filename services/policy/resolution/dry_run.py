@@ -5,7 +5,7 @@ from dataclasses import dataclass, field
 
 from cilia.contracts.ids import Identity
 from cilia.contracts.tables import PolicyObject
-from cilia.policy.engine.names import NameLists
+from cilia.model.policy.engine.names import NameLists
 
 DesiredPolicies = Mapping[str, PolicyObject | None]
 """The desired policies by key; None deletes a policy."""

@@ -15,11 +15,11 @@ from cilia.contracts.labels import Label, Labels
 from cilia.contracts.node_addresses import AddressLabels, address_keys
 from cilia.contracts.service_parts import read_part, unreadable_part
 from cilia.contracts.tables import Endpoint, EndpointKey, PolicyObject
-from cilia.policy.engine.clusters import remote_labels
-from cilia.policy.engine.events import NetworksChanged, ServiceChanged
-from cilia.policy.stored.identity_endpoints import EndpointEvent
-from cilia.policy.stored.networks import read_networks, unreadable_networks
-from cilia.policy.stored.policies import unreadable_row
+from cilia.model.policy.engine.clusters import remote_labels
+from cilia.model.policy.engine.events import NetworksChanged, ServiceChanged
+from cilia.model.policy.stored.identity_endpoints import EndpointEvent
+from cilia.model.policy.stored.networks import read_networks, unreadable_networks
+from cilia.model.policy.stored.policies import unreadable_row
 from services.policy.hosts.contents import DocumentEvent, VersionEvent
 from services.policy.hosts.records import Version
 from services.policy.resolution.endpoint_slots import MAX_ID

@@ -6,8 +6,8 @@ from cilia.contracts.explanations import ExplainFlow
 from cilia.contracts.host_policy import Host
 from cilia.contracts.ids import NodeName
 from cilia.contracts.tables import Node
-from cilia.policy.engine.engine import Engine
-from cilia.policy.explain.hosts import Firewalls, NodeFirewall, live_firewall
+from cilia.model.policy.engine.engine import Engine
+from cilia.model.policy.explain.hosts import Firewalls, NodeFirewall, live_firewall
 
 KnownHosts = dict[NodeName, Host | None]
 """The nodes that an explanation has asked for. The engine's thread must not read their state, so it

@@ -17,13 +17,13 @@ from nats.aio.msg import Msg
 
 from cilia.bus import Bus
 from cilia.client.session import Session
-from cilia.concurrency.notify import Wakeup
 from cilia.contracts.distribution import SnapshotRequest
 from cilia.contracts.messages import Empty
 from cilia.contracts.principals import Role
 from cilia.contracts.replicas import REPLICA_STATUS, ReplicaStatus
-from cilia.errors import Refused, Unavailable
-from cilia.kvstore import Txn, get, put, unchanged_prefix
+from cilia.runtime.concurrency.notify import Wakeup
+from cilia.runtime.errors import Refused, Unavailable
+from cilia.store.kvstore import Txn, get, put, unchanged_prefix
 from services.policy.config import Config
 from services.policy.resolution.informer import PolicyInformer
 from services.policy.resolution.layout import first_record, layout_key, shared_epoch, with_form

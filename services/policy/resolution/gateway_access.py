@@ -5,10 +5,10 @@ from contextlib import suppress
 from msgspec import DecodeError
 from msgspec.json import decode
 
-from cilia.concurrency.notify import Wakeup
 from cilia.contracts.gateway_secrets import SecretAccess, access_keys
 from cilia.contracts.keys import Keys
-from cilia.kvstore import Changes, Reset
+from cilia.runtime.concurrency.notify import Wakeup
+from cilia.store.kvstore import Changes, Reset
 
 
 class GatewayAccess:

@@ -7,14 +7,14 @@ from typing import Final, NamedTuple
 from msgspec import DecodeError
 from msgspec.json import decode
 
-from cilia.concurrency.notify import Wakeup
 from cilia.contracts.gateway_denials import backends_keys
 from cilia.contracts.ids import Identity, NodeName
 from cilia.contracts.keys import Keys
 from cilia.contracts.tables import Endpoint, Node
-from cilia.kvstore import Changes, Reset
-from cilia.policy.engine.events import ServiceChanged
-from cilia.policy.stored.identity_endpoints import EndpointEvent
+from cilia.model.policy.engine.events import ServiceChanged
+from cilia.model.policy.stored.identity_endpoints import EndpointEvent
+from cilia.runtime.concurrency.notify import Wakeup
+from cilia.store.kvstore import Changes, Reset
 from services.policy.resolution.events import Event
 
 MAX_REMEMBERED_PORTS: Final = 100_000

@@ -4,9 +4,9 @@ import sys
 from collections import defaultdict
 from collections.abc import Mapping, Set
 
-from cilia.concurrency.time_slice import Steps
 from cilia.contracts.ids import Identity, NodeName
-from cilia.policy.stored.identity_endpoints import EndpointEvent
+from cilia.model.policy.stored.identity_endpoints import EndpointEvent
+from cilia.runtime.concurrency.time_slice import Steps
 from services.policy.resolution.endpoint_slots import EndpointSlots
 
 

@@ -19,7 +19,6 @@ from typing import Final
 
 import msgspec
 
-from cilia.concurrency.time_slice import TimeSlice
 from cilia.contracts.explanations import Explained, ExplainFlow
 from cilia.contracts.gateway_denials import backends_keys
 from cilia.contracts.gateway_secrets import access_keys
@@ -33,13 +32,14 @@ from cilia.contracts.principals import Role
 from cilia.contracts.shared_rules import SHARED_RULES
 from cilia.contracts.shared_sets import is_shared_set
 from cilia.contracts.tables import ONE_SHARD, Node, PolicyEntry, PolicyObject, SubjectKey
-from cilia.kvstore import Changes, Etcd, Reset
-from cilia.policy.explain.flow_ends import ENTITIES
-from cilia.policy.stored.identity_endpoints import EndpointEvent
-from cilia.replica.informer import BaseInformer
-from cilia.replica.marks import Step
-from cilia.replica.mirror import Mirror
-from cilia.replica.unreadable import Unreadable
+from cilia.model.policy.explain.flow_ends import ENTITIES
+from cilia.model.policy.stored.identity_endpoints import EndpointEvent
+from cilia.runtime.concurrency.time_slice import TimeSlice
+from cilia.store.kvstore import Changes, Etcd, Reset
+from cilia.store.replica.informer import BaseInformer
+from cilia.store.replica.marks import Step
+from cilia.store.replica.mirror import Mirror
+from cilia.store.replica.unreadable import Unreadable
 from cilia.table.publisher import TablePublisher
 from services.policy.hosts.cache import HostCache
 from services.policy.realisation.ledger import RealisationLedger

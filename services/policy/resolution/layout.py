@@ -16,7 +16,7 @@ from typing import Final
 
 from cilia.contracts.keys import Keys
 from cilia.contracts.kinds import kinds_of
-from cilia.kvstore import Etcd, Txn, get, put, unchanged_prefix
+from cilia.store.kvstore import Etcd, Txn, get, put, unchanged_prefix
 from services.policy.config import Config
 
 LAYOUT_VERSION: Final = 2

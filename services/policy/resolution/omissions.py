@@ -1,4 +1,4 @@
-"""Adds to an explanation what its policies leave out (:mod:`cilia.policy.reduction`). No I/O."""
+"""Explains what the policies leave out (:mod:`cilia.model.policy.reduction`). No I/O."""
 
 from collections.abc import Mapping
 
@@ -6,7 +6,7 @@ from msgspec.structs import replace
 
 from cilia.contracts.explanations import Explained, Side
 from cilia.contracts.tables import policy_name
-from cilia.policy.language.left_out import LEFT_OUT, read_annotation
+from cilia.model.policy.language.left_out import LEFT_OUT, read_annotation
 from services.policy.resolution.stored import StoredPolicy
 
 

@@ -7,7 +7,7 @@ from threading import Lock
 from typing import Final
 
 from cilia.contracts.tables import PolicyObject, policy_object_key
-from cilia.policy.language.parse import ParsedPolicy, decode_object
+from cilia.model.policy.language.parse import ParsedPolicy, decode_object
 
 LIMIT: Final = 4 << 20
 """Maximum total length of the cached documents. One request can contain an entire directory."""

@@ -10,9 +10,9 @@ import msgspec
 from cilia.contracts.keys import Keys
 from cilia.contracts.mesh import Remote
 from cilia.contracts.tables import Endpoint, Node
-from cilia.kvstore import Etcd
-from cilia.policy.stored.directory import RemoteRows, has_address
-from cilia.replica.unreadable import Unreadable
+from cilia.model.policy.stored.directory import RemoteRows, has_address
+from cilia.store.kvstore import Etcd
+from cilia.store.replica.unreadable import Unreadable
 
 T = TypeVar("T")
 

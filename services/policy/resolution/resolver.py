@@ -19,25 +19,25 @@ from cilia.contracts.messages import Problem, ProblemCode
 from cilia.contracts.node_addresses import AddressLabels
 from cilia.contracts.shared_rules import RULES_REFERENCE, SHARED_RULES
 from cilia.contracts.tables import Node, PolicyEntry, PolicyKey, PolicyObject, SubjectKey
-from cilia.diagnostics.metrics import counter
-from cilia.errors import Refused
-from cilia.policy.engine import events as engine
-from cilia.policy.engine.combination import OwnRules, SharedRules
-from cilia.policy.engine.engine import Engine
-from cilia.policy.engine.layer7 import capacity_problem, listeners_in, standalone_entries
-from cilia.policy.engine.names import NameLists, names_by_spec, names_in
-from cilia.policy.engine.node_criteria import API_SERVER
-from cilia.policy.engine.options import Options
-from cilia.policy.engine.reserved import labels_of_prefix
-from cilia.policy.engine.rules import Prefix, parse_prefix
-from cilia.policy.engine.selectors import Peer, make_peer
-from cilia.policy.engine.service_peers import prefixes_behind
-from cilia.policy.errors import PolicyError
-from cilia.policy.explain.hosts import explain_with_hosts
-from cilia.policy.language.enforcement import KEY as ENFORCEMENT_KEY
-from cilia.policy.stored.directory import ClusterDirectory, RemoteRows
-from cilia.policy.stored.identity_endpoints import EndpointEvent, IdentityEndpoints
-from cilia.policy.stored.policies import put_policy, services_of
+from cilia.manifests.errors import PolicyError
+from cilia.model.policy.engine import events as engine
+from cilia.model.policy.engine.combination import OwnRules, SharedRules
+from cilia.model.policy.engine.engine import Engine
+from cilia.model.policy.engine.layer7 import capacity_problem, listeners_in, standalone_entries
+from cilia.model.policy.engine.names import NameLists, names_by_spec, names_in
+from cilia.model.policy.engine.node_criteria import API_SERVER
+from cilia.model.policy.engine.options import Options
+from cilia.model.policy.engine.reserved import labels_of_prefix
+from cilia.model.policy.engine.rules import Prefix, parse_prefix
+from cilia.model.policy.engine.selectors import Peer, make_peer
+from cilia.model.policy.engine.service_peers import prefixes_behind
+from cilia.model.policy.explain.hosts import explain_with_hosts
+from cilia.model.policy.language.enforcement import KEY as ENFORCEMENT_KEY
+from cilia.model.policy.stored.directory import ClusterDirectory, RemoteRows
+from cilia.model.policy.stored.identity_endpoints import EndpointEvent, IdentityEndpoints
+from cilia.model.policy.stored.policies import put_policy, services_of
+from cilia.runtime.diagnostics.metrics import counter
+from cilia.runtime.errors import Refused
 from services.policy.hosts.contents import DocumentEvent, VersionContents, VersionEvent
 from services.policy.resolution.dry_run import DesiredPolicies, EntryCounts, Extent
 from services.policy.resolution.events import AddressEvent, CauseEvent, Event, IdentityEvent, PolicyEvent

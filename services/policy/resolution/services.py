@@ -12,8 +12,8 @@ import msgspec
 
 from cilia.contracts.ids import Revision
 from cilia.contracts.service_parts import ListServiceParts, ServicePart, ServiceParts
-from cilia.policy.engine.service_peers import prefixes_behind
-from cilia.policy.stored.policies import may_name_services, services_of
+from cilia.model.policy.engine.service_peers import prefixes_behind
+from cilia.model.policy.stored.policies import may_name_services, services_of
 from services.policy.resolution.dry_run import DesiredPolicies
 from services.policy.resolution.informer import PolicyInformer
 

@@ -13,8 +13,8 @@ from typing import Final
 
 from cilia.contracts.ids import Identity
 from cilia.contracts.tables import PolicyEntry, SubjectKey
-from cilia.policy.engine.differences import Difference, key_of
-from cilia.policy.engine.mapstate import Match
+from cilia.model.policy.engine.differences import Difference, key_of
+from cilia.model.policy.engine.mapstate import Match
 from cilia.table.changelog import MANY_SHARDS
 from cilia.table.wire import BLOCK_ROWS, EMPTY, Block, Packed, encode, merge
 

@@ -3,11 +3,11 @@
 import time
 from typing import Final
 
-from cilia.concurrency.time_slice import run_sync
+from cilia.bus.rpc.node_poll import summarize_reasons
 from cilia.contracts.host_policy import Host
-from cilia.replica.optional_tables import OptionalTables
-from cilia.replica.resources import Resources
-from cilia.rpc.node_poll import summarize_reasons
+from cilia.runtime.concurrency.time_slice import run_sync
+from cilia.store.replica.optional_tables import OptionalTables
+from cilia.store.replica.resources import Resources
 from services.policy.changes.prefix_reservation import PrefixReservation
 from services.policy.config import Config
 from services.policy.hosts.cache import NO_LABELS

@@ -7,10 +7,10 @@ from typing import Final
 
 from msgspec import json
 
-from cilia.concurrency.backoff import Backoff
 from cilia.contracts.tables import PolicyObject
-from cilia.errors import Refused, Unavailable
-from cilia.kvstore import KvstoreError, Txn, delete, unchanged
+from cilia.runtime.concurrency.backoff import Backoff
+from cilia.runtime.errors import Refused, Unavailable
+from cilia.store.kvstore import KvstoreError, Txn, delete, unchanged
 from services.policy.changes.prefix_reservation import PrefixReservation
 from services.policy.config import Config
 from services.policy.hosts.plan import Planner

@@ -7,11 +7,11 @@ from msgspec import json
 from cilia.contracts.host_policy import HostVersionOffered, OfferHostVersion, digest_of, may_have_number
 from cilia.contracts.messages import Problem, ProblemCode
 from cilia.contracts.tables import PolicyObject
-from cilia.errors import Refused
-from cilia.kvstore import Txn, absent, put
-from cilia.policy.language.parse import CCNP, CIDR_GROUP
-from cilia.policy.stored.policies import prefixes_of
-from cilia.policy.stored.recovery import load_policy
+from cilia.model.policy.language.parse import CCNP, CIDR_GROUP
+from cilia.model.policy.stored.policies import prefixes_of
+from cilia.model.policy.stored.recovery import load_policy
+from cilia.runtime.errors import Refused
+from cilia.store.kvstore import Txn, absent, put
 from services.policy.hosts.records import Version
 from services.policy.resolution.informer import PolicyInformer
 

@@ -8,7 +8,7 @@ from typing import Final, TypeVar
 
 from msgspec import json, structs
 
-from cilia.concurrency.notify import finishes_within
+from cilia.bus.rpc.calls import Calls
 from cilia.contracts import host_policy
 from cilia.contracts.host_policy import (
     ConfirmHosts,
@@ -26,9 +26,9 @@ from cilia.contracts.host_policy import (
 )
 from cilia.contracts.ids import NodeName, Revision
 from cilia.contracts.messages import Empty, Problem, ProblemCode
-from cilia.errors import Refused, Unavailable
-from cilia.replica.history import check_text
-from cilia.rpc.calls import Calls
+from cilia.runtime.concurrency.notify import finishes_within
+from cilia.runtime.errors import Refused, Unavailable
+from cilia.store.replica.history import check_text
 from services.policy.changes.errors import ATTEMPTS
 from services.policy.hosts.cache import UNASSIGNED
 from services.policy.hosts.plan import Writes, next_attempt
@@ -53,7 +53,7 @@ class HostRequests:
 
     @property
     def calls(self) -> Calls:
-        """The calls, for :func:`cilia.rpc.calls.serve`."""
+        """The calls, for :func:`cilia.bus.rpc.calls.serve`."""
         return {
             **host_policy.POLICY_HOST_REPORT.handled_by(self.report),
             **host_policy.POLICY_HOST_OFFER.handled_by(self.offer),

@@ -2,8 +2,8 @@
 
 from collections.abc import Iterator
 
-from cilia.kvstore import Op, Txn, absent, delete, put, unchanged
-from cilia.kvstore.limits import Limits
+from cilia.store.kvstore import Op, Txn, absent, delete, put, unchanged
+from cilia.store.kvstore.limits import Limits
 from services.policy.hosts.plan import Writes
 from services.policy.resolution.informer import PolicyInformer
 

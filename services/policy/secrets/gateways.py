@@ -16,7 +16,7 @@ from msgspec.structs import replace
 from cilia.contracts.gateway_labels import gateway_of
 from cilia.contracts.gateway_secrets import MISSING, TLS_ITEMS, SecretCheck, check_keys
 from cilia.contracts.secrets import FetchSecrets, Secret
-from cilia.kvstore import KvstoreError
+from cilia.store.kvstore import KvstoreError
 from services.policy.resolution.informer import PolicyInformer
 from services.policy.secrets.store import GATEWAY_COPY, SecretStore, Snapshot, StoredSecret
 from services.policy.secrets.warnings import describe_expiry

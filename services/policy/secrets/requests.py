@@ -14,7 +14,7 @@ from typing import Final
 import msgspec
 
 from cilia.bus import Bus
-from cilia.concurrency.lease_timing import wait_for_tick
+from cilia.bus.rpc.calls import Calls
 from cilia.contracts import secrets
 from cilia.contracts.gateway_secrets import TLS_ITEMS
 from cilia.contracts.ids import Revision
@@ -37,11 +37,11 @@ from cilia.contracts.secrets import (
     SecretsListed,
     SecretSummary,
 )
-from cilia.errors import Refused, Unavailable
-from cilia.policy.engine.rules import Policy
-from cilia.replica.history import check_text
-from cilia.replica.vault import Vault
-from cilia.rpc.calls import Calls
+from cilia.model.policy.engine.rules import Policy
+from cilia.runtime.concurrency.lease_timing import wait_for_tick
+from cilia.runtime.errors import Refused, Unavailable
+from cilia.store.replica.history import check_text
+from cilia.store.replica.vault import Vault
 from services.policy.resolution.informer import PolicyInformer
 from services.policy.secrets.gateways import record_checks, select_for_gateway
 from services.policy.secrets.store import GATEWAY_COPY, SecretStore, Snapshot, StoredSecret
@@ -68,7 +68,7 @@ class SecretRequests:
 
     @property
     def calls(self) -> Calls:
-        """The calls, for :func:`cilia.rpc.calls.serve`."""
+        """The calls, for :func:`cilia.bus.rpc.calls.serve`."""
         return {
             **secrets.POLICY_SECRET_APPLY.handled_by(self._apply),
             **secrets.POLICY_SECRET_DELETE.handled_by(self._delete),
@@ -208,7 +208,7 @@ class SecretRequests:
 
 
 def _validate(secret: Secret) -> int | None:
-    from cilia.pki.policy_secrets import InvalidSecret, check_secret  # loads the cryptography package
+    from cilia.model.http.policy_secrets import InvalidSecret, check_secret  # loads the cryptography package
 
     try:
         return check_secret(secret)

@@ -18,13 +18,13 @@ import msgspec
 from cilia.contracts.keys import Keys
 from cilia.contracts.messages import Problem, ProblemCode
 from cilia.contracts.secrets import Secret
-from cilia.errors import Refused, Unavailable
-from cilia.kvstore import Etcd, Record
-from cilia.kvstore.errors import KvstoreError, NotAuthorised
-from cilia.kvstore.operations import Txn, delete, put, unchanged
-from cilia.pki.sealing import CannotDecrypt
-from cilia.replica.resources import Resources
-from cilia.replica.vault import Vault
+from cilia.runtime.errors import Refused, Unavailable
+from cilia.runtime.pki.sealing import CannotDecrypt
+from cilia.store.kvstore import Etcd, Record
+from cilia.store.kvstore.errors import KvstoreError, NotAuthorised
+from cilia.store.kvstore.operations import Txn, delete, put, unchanged
+from cilia.store.replica.resources import Resources
+from cilia.store.replica.vault import Vault
 
 log = logging.getLogger(__name__)
 

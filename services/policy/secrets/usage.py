@@ -5,9 +5,9 @@ from dataclasses import replace
 
 from cilia.contracts.ids import NodeName
 from cilia.contracts.tables import PolicyObject
-from cilia.policy.engine.rules import Spec
-from cilia.policy.engine.secret_scope import find_foreign_secret
-from cilia.policy.stored.recovery import load_policy
+from cilia.model.policy.engine.rules import Spec
+from cilia.model.policy.engine.secret_scope import find_foreign_secret
+from cilia.model.policy.stored.recovery import load_policy
 from services.policy.resolution.informer import PolicyInformer
 
 

@@ -6,7 +6,7 @@ and certificates become SDS secrets. The verdict for a non-HTTP connection is st
 of an Envoy cluster.
 """
 
-from cilia.xds.messages import CLUSTER, LISTENER, ROUTES, SECRET, Message, Resources, pack
+from cilia.envoy.xds.messages import CLUSTER, LISTENER, ROUTES, SECRET, Message, Resources, pack
 from services.proxy.resources.listeners import resources_for
 from services.proxy.resources.startup import bootstrap, shared_resources
 

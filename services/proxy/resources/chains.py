@@ -3,9 +3,9 @@
 from typing import Final
 
 from cilia.contracts.layer7 import Layer7Rule, TlsContext, Unmatched
-from cilia.proxy.access_log import Action, http_log_fields, route_name, tls_log_fields
-from cilia.proxy.precedence import refuses_clear_text, untrusted_headers
-from cilia.xds.messages import CLUSTER, FROM_SUPERVISOR, NO_TIMEOUT, Message, digest, extension
+from cilia.envoy.access_log import Action, http_log_fields, route_name, tls_log_fields
+from cilia.envoy.xds.messages import CLUSTER, FROM_SUPERVISOR, NO_TIMEOUT, Message, digest, extension
+from cilia.model.http.precedence import refuses_clear_text, untrusted_headers
 from services.proxy.resources import clusters, header_actions, moved_routes, paths, protocols, reconnection, tls
 from services.proxy.resources.stream_reports import with_reports
 from services.proxy.resources.translation import Translation

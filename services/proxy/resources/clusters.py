@@ -3,7 +3,7 @@
 import socket
 from typing import Final
 
-from cilia.xds.messages import Message, typed
+from cilia.envoy.xds.messages import Message, typed
 from services.proxy.resources import protocols
 
 PLAIN_HTTP: Final = "http"

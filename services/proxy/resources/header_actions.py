@@ -8,10 +8,10 @@ expressions. The filters are configured with the routes, and are off where no ru
 from typing import Final
 
 from cilia.contracts.layer7 import HeaderMismatch, HttpRule, Layer7Rule
-from cilia.proxy.credentials import BadSecret, header_value
-from cilia.proxy.limits import compile_expression, rule_problem
-from cilia.proxy.precedence import HEADER_ACTIONS, action_key, allows_tunnel, header_name, inspects, request_order
-from cilia.xds.messages import Message, extension, typed
+from cilia.envoy.xds.messages import Message, extension, typed
+from cilia.model.http.credentials import BadSecret, header_value
+from cilia.model.http.limits import compile_expression, rule_problem
+from cilia.model.http.precedence import HEADER_ACTIONS, action_key, allows_tunnel, header_name, inspects, request_order
 from services.proxy.resources import tls
 from services.proxy.resources.translation import Translation
 

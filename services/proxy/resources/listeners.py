@@ -6,10 +6,10 @@ from pathlib import Path
 from typing import Final
 
 from cilia.contracts.layer7 import Layer7Rule
-from cilia.proxy.credentials import BadSecret
-from cilia.proxy.files import TO_POD_MARK, Listener, ProxySettings, Secrets
-from cilia.proxy.precedence import connection_order, protected_forms
-from cilia.xds.messages import LISTENER, NO_TIMEOUT, ROUTES, Message, Resources, extension
+from cilia.envoy.xds.messages import LISTENER, NO_TIMEOUT, ROUTES, Message, Resources, extension
+from cilia.model.http.credentials import BadSecret
+from cilia.model.http.files import TO_POD_MARK, Listener, ProxySettings, Secrets
+from cilia.model.http.precedence import connection_order, protected_forms
 from services.proxy.resources import chains, protocols, tls
 from services.proxy.resources.routes import route_configuration
 from services.proxy.resources.stream_reports import pipe_name

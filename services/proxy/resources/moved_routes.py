@@ -7,7 +7,7 @@ among the domains of the virtual hosts, which is one hash lookup however many co
 from collections.abc import Iterable
 from typing import Final
 
-from cilia.xds.messages import Message
+from cilia.envoy.xds.messages import Message
 
 HEADER: Final = "x-cilia-proxy-ends"
 SET_HEADER: Final = {

@@ -2,9 +2,9 @@
 
 from typing import Final
 
-from cilia.proxy.files import ProxySettings
-from cilia.xds.messages import Message
-from cilia.xds.startup import HEAP, resource_monitors
+from cilia.envoy.xds.messages import Message
+from cilia.envoy.xds.startup import HEAP, resource_monitors
+from cilia.model.http.files import ProxySettings
 from services.proxy.quotas import PRESSURE_HEAP, STREAM_RESET_HEAP
 
 EXEMPT: Final = {"ignore_global_conn_limit": True, "bypass_overload_manager": True}

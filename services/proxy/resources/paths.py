@@ -1,4 +1,4 @@
-"""Configures Envoy to normalise paths, with the steps of :mod:`cilia.proxy.paths`.
+"""Configures Envoy to normalise paths, with the steps of :mod:`cilia.model.http.paths`.
 
 Envoy's own normalisation belongs to a filter chain, so turning it on would drain the chain, and
 would not affect its open connections. This script belongs to a route, which only unusual paths
@@ -7,7 +7,7 @@ take. It then has Envoy choose the route again. If the script fails, the respons
 
 from typing import Final
 
-from cilia.xds.messages import Message, extension, typed
+from cilia.envoy.xds.messages import Message, extension, typed
 
 _NAME: Final = "paths"
 _UNCHANGED: Final = r"-\w~!$&'()*+,:;=@\[\]"

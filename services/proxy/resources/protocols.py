@@ -3,7 +3,7 @@
 import socket
 from typing import Final
 
-from cilia.xds.messages import NO_TIMEOUT, Message, extension
+from cilia.envoy.xds.messages import NO_TIMEOUT, Message, extension
 
 MAX_HEADER_KIB: Final = 128
 """Maximum size in KiB of the headers of a request or a response. A Kerberos ticket can take 64."""

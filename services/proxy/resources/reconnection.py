@@ -6,8 +6,8 @@ another, but Envoy alone would keep the connection and answer 503 for ever.
 
 from typing import Final
 
-from cilia.proxy.access_log import FAILURE_HEADER
-from cilia.xds.messages import Message, extension
+from cilia.envoy.access_log import FAILURE_HEADER
+from cilia.envoy.xds.messages import Message, extension
 
 _MARK: Final = ":" + "^" * 24 + "%UNIQUE_ID%"
 """native/messages.c finds this text even in HPACK, where it is neither compressed nor indexed."""

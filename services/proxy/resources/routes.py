@@ -7,10 +7,11 @@ from collections.abc import Iterator, Sequence
 from typing import Final
 
 from cilia.contracts.layer7 import HeaderMatch, HeaderMismatch, HttpRule, Layer7Rule, TlsContext, Unmatched
-from cilia.proxy.access_log import Action, route_name
-from cilia.proxy.credentials import BadSecret, header_value, originating_credentials, terminating_credentials
-from cilia.proxy.limits import rule_problem
-from cilia.proxy.precedence import (
+from cilia.envoy.access_log import Action, route_name
+from cilia.envoy.xds.messages import CLUSTER, NO_TIMEOUT, Message, digest
+from cilia.model.http.credentials import BadSecret, header_value, originating_credentials, terminating_credentials
+from cilia.model.http.limits import rule_problem
+from cilia.model.http.precedence import (
     allows_other_protocols,
     allows_tunnel,
     header_name,
@@ -18,7 +19,6 @@ from cilia.proxy.precedence import (
     originations,
     request_order,
 )
-from cilia.xds.messages import CLUSTER, NO_TIMEOUT, Message, digest
 from services.proxy.resources import clusters, header_actions, moved_routes, paths, protocols, tls
 from services.proxy.resources.stream_reports import route_metadata
 from services.proxy.resources.translation import Translation

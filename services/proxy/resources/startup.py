@@ -2,8 +2,8 @@
 
 from pathlib import Path
 
-from cilia.xds.messages import CLUSTER, Message, Resources
-from cilia.xds.startup import base_bootstrap
+from cilia.envoy.xds.messages import CLUSTER, Message, Resources
+from cilia.envoy.xds.startup import base_bootstrap
 from services.proxy.resources import clusters
 from services.proxy.resources.overload import RESET_STREAMS
 from services.proxy.resources.stream_reports import OPEN_REQUESTS

@@ -2,7 +2,7 @@
 
 A *stream* is an HTTP request that has not ended, or a connection that Envoy forwards without HTTP.
 While the runtime key SWITCH is on, each stream writes a line every PERIOD_SECONDS. CR separates the
-fields, which a client cannot forge (:mod:`cilia.proxy.access_log`).
+fields, which a client cannot forge (:mod:`cilia.envoy.access_log`).
 """
 
 from collections.abc import Iterable
@@ -10,8 +10,8 @@ from ipaddress import IPv4Address, IPv6Address, ip_address
 from pathlib import Path
 from typing import Final, NamedTuple
 
-from cilia.proxy.access_log import PERIOD_SECONDS
-from cilia.xds.messages import NO_TIMEOUT, Message, digest, extension
+from cilia.envoy.access_log import PERIOD_SECONDS
+from cilia.envoy.xds.messages import NO_TIMEOUT, Message, digest, extension
 
 RUNTIME_KEY: Final = "cilia.report_streams"
 OPEN_REQUESTS: Final = "downstream_rq_active"

@@ -8,9 +8,9 @@ from datetime import UTC, datetime
 from typing import Final
 
 from cilia.contracts.layer7 import TlsContext
-from cilia.dns.patterns import EVERY_NAME, SUBDOMAINS
-from cilia.proxy.credentials import Credentials, originating_credentials, terminating_credentials
-from cilia.xds.messages import FROM_SUPERVISOR, SECRET, Message, digest, extension
+from cilia.envoy.xds.messages import FROM_SUPERVISOR, SECRET, Message, digest, extension
+from cilia.model.dns.patterns import EVERY_NAME, SUBDOMAINS
+from cilia.model.http.credentials import Credentials, originating_credentials, terminating_credentials
 from services.proxy.resources.translation import Translation
 
 CONNECTION_STATE: Final = "cilia.connection"

@@ -5,9 +5,9 @@ and TLS rules.
 from dataclasses import dataclass, field
 from pathlib import Path
 
-from cilia.proxy.files import Listener, LogSettings, Secrets
-from cilia.proxy.precedence import expects_tls
-from cilia.xds.messages import Message, Resources, digest
+from cilia.envoy.xds.messages import Message, Resources, digest
+from cilia.model.http.files import Listener, LogSettings, Secrets
+from cilia.model.http.precedence import expects_tls
 
 
 @dataclass(slots=True)

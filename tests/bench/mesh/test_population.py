@@ -10,10 +10,10 @@ from bench.scale.population import Size
 from bench.scale.rows import address_of, rows_of_pods
 from cilia.contracts.keys import Keys
 from cilia.contracts.tables import Pool
-from cilia.kvstore import Record, Reset
-from cilia.mesh.conflicts import find_conflict
-from cilia.replica.informer import apply_events
-from cilia.replica.unreadable import Unreadable
+from cilia.model.mesh.conflicts import find_conflict
+from cilia.store.kvstore import Record, Reset
+from cilia.store.replica.informer import apply_events
+from cilia.store.replica.unreadable import Unreadable
 from services.mesh.cache import MeshCache
 from services.mesh.config import Config
 

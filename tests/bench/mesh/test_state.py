@@ -9,12 +9,12 @@ from bench.scale.rows import block_of, endpoint_row
 from cilia.abi import maps
 from cilia.abi.structs import HostAddressKey
 from cilia.contracts.ids import Incarnation
-from cilia.net.netns import boot_id
+from cilia.runtime.net.netns import boot_id
 from laboratory.simulation.kernel.node import MemoryNode
-from services.agent.network.node.registration import MEMBERSHIP_FILE, read_membership
-from services.agent.pods.endpoint.publication import row_of
-from services.agent.pods.endpoint.records import PodRecords
-from services.agent.pods.endpoint.stages import RestoreAction, choose_restore_action
+from services.agent.core.endpoint.publication import row_of
+from services.agent.core.endpoint.records import PodRecords
+from services.agent.core.endpoint.stages import RestoreAction, choose_restore_action
+from services.agent.core.node.registration import MEMBERSHIP_FILE, read_membership
 
 
 def test_benchmark_generated_agent_state_restores_expected_endpoints(tmp_path: Path) -> None:

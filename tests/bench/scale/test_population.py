@@ -6,7 +6,7 @@ import pytest
 
 from bench.scale.population import KINDS, NAMESPACE_PODS, Growth, pods_of, policies
 from bench.scale.rows import address_of
-from cilia.policy.language.parse import parse_policies
+from cilia.model.policy.language.parse import parse_policies
 
 GROWTH = Growth(range(10), range(4 * NAMESPACE_PODS), range(10))
 

@@ -13,10 +13,10 @@ from cilia.contracts.ids import Identity
 from cilia.contracts.ipam import RegisterNode
 from cilia.contracts.keys import Keys
 from cilia.contracts.tables import Pool
-from cilia.kvstore import Reset
-from cilia.label_filter import read_label_filter
-from cilia.replica.informer import apply_events
-from cilia.replica.unreadable import Unreadable
+from cilia.model.label_filter import read_label_filter
+from cilia.store.kvstore import Reset
+from cilia.store.replica.informer import apply_events
+from cilia.store.replica.unreadable import Unreadable
 from services.identity.allocator import Allocator
 from services.identity.cache import IdentityCache
 from services.identity.requests import Requests

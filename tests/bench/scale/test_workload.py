@@ -6,7 +6,7 @@ from bench.scale.enforcement import cluster_wide_policy, policy
 from bench.scale.population import probe
 from bench.scale.rows import address_of
 from bench.scale.workload import BACKENDS, DENIAL, Workload, _identity, namespace_identities
-from cilia.policy.language.parse import parse_policies
+from cilia.model.policy.language.parse import parse_policies
 
 WORKLOAD = Workload(5)
 PODS = [pod for node in range(5) for pod in WORKLOAD.pods_on(node)]

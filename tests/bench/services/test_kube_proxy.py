@@ -9,9 +9,9 @@ import pytest
 from bench.plain import CLIENT, SERVER, address
 from bench.services.kube_proxy import RIVALS, iptables_rules, kube_proxy
 from bench.services.population import PORT, numbered
-from cilia.localcluster.layout import Layout
-from cilia.localcluster.machine import Machine
-from cilia.localcluster.namespaces import namespaces_of
+from cilia.cli.localcluster.layout import Layout
+from cilia.cli.localcluster.machine import Machine
+from cilia.cli.localcluster.namespaces import namespaces_of
 from laboratory.balancing.backends import Backends
 from laboratory.balancing.clients import Target, ask, outcome
 

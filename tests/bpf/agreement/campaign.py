@@ -16,15 +16,15 @@ from cilia.contracts.explanations import Explained, Side, VerdictReason
 from cilia.contracts.flows import RecordedPeer
 from cilia.contracts.protocols import ICMP_ANSWERS, TRANSPORTS
 from cilia.contracts.tables import policy_cookie
-from cilia.policy.engine.clusters import cluster_label
-from cilia.policy.engine.options import Options
-from cilia.policy.explain.evaluation import Evaluator
-from cilia.policy.explain.explanation import explain
-from cilia.policy.explain.flow_ends import FlowEnd, end_of_address, end_of_identity
-from cilia.policy.explain.packet import Packet
-from cilia.policy.explain.side_verdict import Evaluation
-from cilia.policy.observed.evaluator import FlowEvaluator
-from cilia.policy.simulate.cluster import DescribedCluster, build_cluster
+from cilia.model.policy.engine.clusters import cluster_label
+from cilia.model.policy.engine.options import Options
+from cilia.model.policy.explain.evaluation import Evaluator
+from cilia.model.policy.explain.explanation import explain
+from cilia.model.policy.explain.flow_ends import FlowEnd, end_of_address, end_of_identity
+from cilia.model.policy.explain.packet import Packet
+from cilia.model.policy.explain.side_verdict import Evaluation
+from cilia.model.policy.observed.evaluator import FlowEvaluator
+from cilia.model.policy.simulate.cluster import DescribedCluster, build_cluster
 from laboratory.datapath.rig import LINK_PROGRAMS, NODE, OTHER_NODE, node
 from tests.bpf.agreement.draw import LOCAL_PODS, NOBODY, OUTSIDERS, PORTS, STRANGER, draw
 from tests.bpf.agreement.kernel import PODS, SIZES, Kernel

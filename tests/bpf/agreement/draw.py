@@ -8,11 +8,11 @@ from typing import Any, Final
 from msgspec.structs import replace
 
 from cilia.contracts.labels import CLUSTER
-from cilia.policy.engine.options import Mode
-from cilia.policy.engine.rules import Clusters
-from cilia.policy.language.enforcement import AUDIT, Enforcement
-from cilia.policy.language.parse import SHADOW
-from cilia.policy.simulate.description import DescribedNode, DescribedPod, DescribedPort, Description
+from cilia.model.policy.engine.options import Mode
+from cilia.model.policy.engine.rules import Clusters
+from cilia.model.policy.language.enforcement import AUDIT, Enforcement
+from cilia.model.policy.language.parse import SHADOW
+from cilia.model.policy.simulate.description import DescribedNode, DescribedPod, DescribedPort, Description
 from laboratory.datapath.rig import OTHER_NODE
 
 NAMESPACES: Final = {"red": {"team": "a"}, "blue": {"team": "b"}, "grey": {}}

@@ -5,8 +5,8 @@ from random import Random
 
 from msgspec.structs import replace
 
-from cilia.policy.language.enforcement import AUDIT, ENFORCEMENT, Enforcement
-from cilia.policy.simulate.description import DescribedService, Description
+from cilia.model.policy.language.enforcement import AUDIT, ENFORCEMENT, Enforcement
+from cilia.model.policy.simulate.description import DescribedService, Description
 from tests.bpf.agreement.draw import APPS, NAMESPACES, OUTSIDERS, PREFIXES, draw
 
 ZONE = {"a.test": OUTSIDERS[0], "b.test": OUTSIDERS[3], "c.example": OUTSIDERS[3]}

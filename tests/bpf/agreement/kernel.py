@@ -12,21 +12,21 @@ from cilia.abi.structs import Ct4Key, Event, Numbering
 from cilia.contracts.identities import Reserved, is_any_pod
 from cilia.contracts.ids import Identity
 from cilia.contracts.protocols import ICMP_ANSWERS, TRANSPORTS
-from cilia.policy.engine.rules import Prefix as Network
-from cilia.policy.simulate.cluster import DescribedCluster
+from cilia.model.policy.engine.rules import Prefix as Network
+from cilia.model.policy.simulate.cluster import DescribedCluster
 from laboratory.datapath.rig import HOST, NODE, OTHER_NODE, WORLD, Node, Pod, empty
 from services.agent.base.address import Prefix, ipv4_to_int, prefix
-from services.agent.network.ipcache.location import Location
-from services.agent.network.ipcache.maps import IpcacheMap
-from services.agent.network.ipcache.revisions import AddressRevisions
-from services.agent.security.policy.automaton_maps import AutomatonMaps, automaton_id, entry_for, pack_automaton
-from services.agent.security.policy.instructions import UNREALISED, AwaitGracePeriod, RealisedPolicy
-from services.agent.security.policy.maps import PolicyMaps
-from services.agent.security.policy.peers import distinguished_peers
-from services.agent.security.policy.plan import SlotChange, plan, plan_release
-from services.agent.security.proxy.listeners import ListenerTable
-from services.agent.security.proxy.names import find_combinations, name_lists
-from services.agent.security.proxy.overlaps import find_listener_variants
+from services.agent.core.ipcache.location import Location
+from services.agent.core.ipcache.maps import IpcacheMap
+from services.agent.core.ipcache.revisions import AddressRevisions
+from services.agent.core.policy.automaton_maps import AutomatonMaps, automaton_id, entry_for, pack_automaton
+from services.agent.core.policy.instructions import UNREALISED, AwaitGracePeriod, RealisedPolicy
+from services.agent.core.policy.maps import PolicyMaps
+from services.agent.core.policy.peers import distinguished_peers
+from services.agent.core.policy.plan import SlotChange, plan, plan_release
+from services.agent.features.proxy.listeners import ListenerTable
+from services.agent.features.proxy.names import find_combinations, name_lists
+from services.agent.features.proxy.overlaps import find_listener_variants
 from tests.bpf.agreement.draw import LOCAL_PODS, STRANGER
 
 PODS = tuple(

@@ -21,14 +21,14 @@ from cilia.abi.structs import DNS_EVENT, DnsEvent, HttpProxy
 from cilia.contracts.direction import Direction
 from cilia.contracts.flows import PolicyVerdict
 from cilia.contracts.identities import is_any_pod
-from cilia.datapath.dns_cache import DnsCaches
-from cilia.datapath.ring import RingBuffer
-from cilia.policy.explain.evaluation import Evaluator
-from cilia.policy.explain.packet import Packet
-from cilia.policy.observed.comparison import compare
-from cilia.policy.observed.evaluator import FlowEvaluator
-from cilia.policy.observed.flows import ObservedFlow
-from cilia.policy.simulate.cluster import build_cluster
+from cilia.kernel.datapath.dns_cache import DnsCaches
+from cilia.kernel.datapath.ring import RingBuffer
+from cilia.model.policy.explain.evaluation import Evaluator
+from cilia.model.policy.explain.packet import Packet
+from cilia.model.policy.observed.comparison import compare
+from cilia.model.policy.observed.evaluator import FlowEvaluator
+from cilia.model.policy.observed.flows import ObservedFlow
+from cilia.model.policy.simulate.cluster import build_cluster
 from laboratory.cluster_policies import ALL_ADDRESSES, ALL_PODS, cluster_policy, egress
 from laboratory.cluster_policies import port as port_of
 from laboratory.datapath.rig import TC_ACT_SHOT, node

@@ -2,7 +2,7 @@ from collections import Counter
 
 import pytest
 
-from cilia.policy.explain import evaluation
+from cilia.model.policy.explain import evaluation
 from tests.bpf.agreement.campaign import Difference, laboratory, run
 
 

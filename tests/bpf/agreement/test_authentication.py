@@ -8,7 +8,7 @@ import pytest
 
 from cilia.abi.enums import DropReason, Hook
 from cilia.contracts.identities import is_any_pod
-from cilia.policy.simulate.cluster import build_cluster
+from cilia.model.policy.simulate.cluster import build_cluster
 from laboratory.datapath.rig import LINK_PROGRAMS, node
 from tests.bpf.agreement.campaign import Comparison
 from tests.bpf.agreement.draw import STRANGER, draw

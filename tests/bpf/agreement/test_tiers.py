@@ -2,7 +2,7 @@ from random import Random
 
 import pytest
 
-from cilia.policy.simulate.cluster import build_cluster
+from cilia.model.policy.simulate.cluster import build_cluster
 from tests.bpf.agreement.campaign import Comparison, laboratory
 from tests.bpf.agreement.draw import draw
 from tests.bpf.agreement.mixtures import run_mixtures

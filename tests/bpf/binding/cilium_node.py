@@ -20,8 +20,8 @@ SOURCE: Final = "".join(
 ATTACH: Final = """
 import os, socket, sys
 from pathlib import Path
-from cilia.datapath.links import AttachType, Link
-from cilia.datapath.programs import Program
+from cilia.kernel.datapath.links import AttachType, Link
+from cilia.kernel.datapath.programs import Program
 for name, hook, where, pin in map(str.split, sys.argv[1:]):
     target = os.open(where, os.O_RDONLY) if where == "cgroup" else socket.if_nametoindex(where)
     Path(pin).parent.mkdir(parents=True, exist_ok=True)
@@ -116,5 +116,5 @@ class CiliumNode:
         """Run the cleanup on the node's own directories, after a script."""
         paths = ("--bpffs=bpf", "--cgroup=cgroup", "--cni-directory=cni")
         networks = ("--pod-network=10.60.0.0/16", "--pod-network=fd60::/48")
-        cilia = (sys.executable, "-m", "cilia.commands.cli", "migrate", "cleanup", "-o", "json")
+        cilia = (sys.executable, "-m", "cilia.cli.commands.cli", "migrate", "cleanup", "-o", "json")
         return self.attempt(f'{before}\n"$@"', *cilia, *paths, *networks, *options)

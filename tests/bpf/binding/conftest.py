@@ -5,7 +5,7 @@ from pathlib import Path
 
 import pytest
 
-from cilia.datapath.objects import LoadedObject, load
+from cilia.kernel.datapath.objects import LoadedObject, load
 from tools.build import compile_bpf
 
 HERE = Path(__file__).parent

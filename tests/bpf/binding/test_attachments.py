@@ -15,15 +15,15 @@ from pathlib import Path
 
 import pytest
 
-from cilia.datapath.errors import KernelError
-from cilia.datapath.features import has_tcx
-from cilia.datapath.links import AttachType, Link
-from cilia.datapath.objects import LoadedObject
-from cilia.localcluster.namespaces import create_namespace, delete_namespace
-from cilia.net.netns import inside
-from cilia.netlink.tc import Side, TcBlocks, TrafficControl
-from services.agent.datapath.loader import attachments
-from services.agent.datapath.loader.attachments import (
+from cilia.cli.localcluster.namespaces import create_namespace, delete_namespace
+from cilia.kernel.datapath.errors import KernelError
+from cilia.kernel.datapath.features import has_tcx
+from cilia.kernel.datapath.links import AttachType, Link
+from cilia.kernel.datapath.objects import LoadedObject
+from cilia.runtime.net.netns import inside
+from cilia.runtime.netlink.tc import Side, TcBlocks, TrafficControl
+from services.agent.base.datapath.loader import attachments
+from services.agent.base.datapath.loader.attachments import (
     AttachPoint,
     attach_all,
     drop_filters,

@@ -9,10 +9,10 @@ from pathlib import Path
 
 import pytest
 
-from cilia.datapath.attachments import attached_programs, program_name
-from cilia.datapath.features import has_tcx
-from cilia.datapath.links import AttachType
-from cilia.net.netns import inside
+from cilia.kernel.datapath.attachments import attached_programs, program_name
+from cilia.kernel.datapath.features import has_tcx
+from cilia.kernel.datapath.links import AttachType
+from cilia.runtime.net.netns import inside
 from laboratory.ownership import record_as_owned
 from tests.bpf.binding.cilium_node import CILIUM, OTHERS, SOURCE, STATE, CiliumNode
 from tools.build import compile_bpf

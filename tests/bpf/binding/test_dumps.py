@@ -5,10 +5,10 @@ from collections.abc import Iterator
 
 import pytest
 
-from cilia.netlink.requests import delete_link, new_local_veth
-from cilia.netlink.rtnetlink import Message, RtNetlink
+from cilia.runtime.netlink.requests import delete_link, new_local_veth
+from cilia.runtime.netlink.rtnetlink import Message, RtNetlink
 from laboratory.datapath.namespace import Namespace
-from services.agent.datapath.netlink.queries import read_links
+from services.agent.base.datapath.netlink.queries import read_links
 
 PAIRS = 150
 

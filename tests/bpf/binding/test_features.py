@@ -8,9 +8,9 @@ import pytest
 
 from cilia.contracts.host_checks import HostFinding
 from cilia.contracts.ids import NodeName
-from cilia.datapath.features import BTF, finds_route_source, passes_probe, reads_kernel_context
-from services.agent.config import Config
-from services.agent.preflight import kernel
+from cilia.kernel.datapath.features import BTF, finds_route_source, passes_probe, reads_kernel_context
+from services.agent.base.config import Config
+from services.agent.programs.preflight import kernel
 
 RHEL_9 = "5.14.0-570.el9.x86_64"
 

@@ -8,14 +8,14 @@ from pathlib import Path
 import pytest
 
 from cilia.contracts.ids import NodeName
-from cilia.datapath.links import AttachType, Link
-from cilia.datapath.objects import LoadedObject, load
-from cilia.netlink.tc import Side, TcBlocks, TrafficControl
-from services.agent.config import Config
-from services.agent.datapath.loader import host_hooks
-from services.agent.datapath.loader.attachments import attach_all, attach_points, drop_link
-from services.agent.datapath.loader.devices import NodeDevices
-from services.agent.datapath.loader.host_hooks import HOST_EGRESS, HOST_INGRESS, HOST_PORT, HostHooks
+from cilia.kernel.datapath.links import AttachType, Link
+from cilia.kernel.datapath.objects import LoadedObject, load
+from cilia.runtime.netlink.tc import Side, TcBlocks, TrafficControl
+from services.agent.base.config import Config
+from services.agent.base.datapath.loader import host_hooks
+from services.agent.base.datapath.loader.attachments import attach_all, attach_points, drop_link
+from services.agent.base.datapath.loader.devices import NodeDevices
+from services.agent.base.datapath.loader.host_hooks import HOST_EGRESS, HOST_INGRESS, HOST_PORT, HostHooks
 from tests.bpf.binding.test_attachments import OURS, THEIRS, chain, in_namespace, index_of, needs_tcx, run
 
 BLOCKS = TcBlocks(71, 72)

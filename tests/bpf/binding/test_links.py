@@ -16,10 +16,10 @@ from pathlib import Path
 
 import pytest
 
-from cilia.datapath.errors import KernelError, NotPinned
-from cilia.datapath.features import has_tcx, missing_features
-from cilia.datapath.links import AttachType, Link, ensure_attached
-from cilia.datapath.objects import LoadedObject, LoadOptions, load
+from cilia.kernel.datapath.errors import KernelError, NotPinned
+from cilia.kernel.datapath.features import has_tcx, missing_features
+from cilia.kernel.datapath.links import AttachType, Link, ensure_attached
+from cilia.kernel.datapath.objects import LoadedObject, LoadOptions, load
 from tests.bpf.binding.layouts import COUNTS
 
 needs_tcx = pytest.mark.skipif(not has_tcx(), reason="TCX came with Linux 6.6")
@@ -120,8 +120,8 @@ def test_pinned_bpf_link_is_reused_after_its_process_exits(
     ifindex = socket.if_nametoindex(veth[0])
     script = (
         "import os, signal, sys; from pathlib import Path\n"
-        "from cilia.datapath.objects import LoadOptions, load\n"
-        "from cilia.datapath.links import AttachType, ensure_attached\n"
+        "from cilia.kernel.datapath.objects import LoadOptions, load\n"
+        "from cilia.kernel.datapath.links import AttachType, ensure_attached\n"
         "pins = Path(sys.argv[2])\n"
         "loaded = load(Path(sys.argv[1]), LoadOptions(pin_directory=pins))\n"
         "ensure_attached(pins / 'link', loaded.program('pass_old'), AttachType.TCX_INGRESS, int(sys.argv[3]))\n"

@@ -6,13 +6,13 @@ import pytest
 
 from cilia.abi.codec import U32, U64, MapLayout
 from cilia.abi.kinds import MapKind
-from cilia.datapath import maps
-from cilia.datapath.array_memory import ArrayMemory
-from cilia.datapath.descriptor import lib
-from cilia.datapath.errors import ENOTSUPP, MapError, MapFull, MapMismatch
-from cilia.datapath.maps import Map
-from cilia.datapath.objects import LoadedObject
-from cilia.datapath.rcu import synchronize_rcu
+from cilia.kernel.datapath import maps
+from cilia.kernel.datapath.array_memory import ArrayMemory
+from cilia.kernel.datapath.descriptor import lib
+from cilia.kernel.datapath.errors import ENOTSUPP, MapError, MapFull, MapMismatch
+from cilia.kernel.datapath.maps import Map
+from cilia.kernel.datapath.objects import LoadedObject
+from cilia.kernel.datapath.rcu import synchronize_rcu
 from tests.bpf.binding.layouts import COUNTS, HASH, TRIE, WORDS, Pair, TrieKey
 
 PACKET = bytes(64)

@@ -8,10 +8,10 @@ from pathlib import Path
 
 import pytest
 
-from cilia.datapath.errors import LoadFailed, MapMismatch, UnknownName, VariableMismatch
-from cilia.datapath.maps import Map
-from cilia.datapath.objects import LoadedObject, LoadOptions, load
-from cilia.datapath.programs import Program, skb_context
+from cilia.kernel.datapath.errors import LoadFailed, MapMismatch, UnknownName, VariableMismatch
+from cilia.kernel.datapath.maps import Map
+from cilia.kernel.datapath.objects import LoadedObject, LoadOptions, load
+from cilia.kernel.datapath.programs import Program, skb_context
 from tests.bpf.binding.layouts import HASH
 
 PACKET = bytes(64)
@@ -90,7 +90,7 @@ def test_named_bpf_maps_are_pinned_but_global_data_sections_are_not(fixture_obje
 def test_bpf_loader_reuses_maps_pinned_by_killed_process(fixture_object: Path, pins: Path) -> None:
     script = (
         "import os, signal, sys; from pathlib import Path\n"
-        "from cilia.datapath.objects import LoadOptions, load\n"
+        "from cilia.kernel.datapath.objects import LoadOptions, load\n"
         "from tests.bpf.binding.layouts import HASH\n"
         "loaded = load(Path(sys.argv[1]), LoadOptions(pin_directory=Path(sys.argv[2])))\n"
         "loaded.map(HASH).update(1, 11)\n"

@@ -7,8 +7,8 @@ from types import SimpleNamespace
 
 import pytest
 
-from cilia.datapath import rcu
-from cilia.datapath.descriptor import lib
+from cilia.kernel.datapath import rcu
+from cilia.kernel.datapath.descriptor import lib
 
 ROUNDS = 5
 

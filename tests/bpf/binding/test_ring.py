@@ -10,11 +10,11 @@ from struct import Struct
 import pytest
 
 from cilia.abi.codec import RingLayout
-from cilia.datapath.clock import UnixClock, ktime_ns
-from cilia.datapath.errors import MapMismatch
-from cilia.datapath.objects import LoadedObject, LoadOptions, load
-from cilia.datapath.programs import skb_context
-from cilia.datapath.ring import RingBuffer
+from cilia.kernel.datapath.clock import UnixClock, ktime_ns
+from cilia.kernel.datapath.errors import MapMismatch
+from cilia.kernel.datapath.objects import LoadedObject, LoadOptions, load
+from cilia.kernel.datapath.programs import skb_context
+from cilia.kernel.datapath.ring import RingBuffer
 
 PACKET = bytes(64)
 RECORD = Struct("=QQ")

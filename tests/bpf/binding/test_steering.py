@@ -11,11 +11,11 @@ import pytest
 
 from cilia.abi import maps
 from cilia.abi.structs import HandshakeKey
-from cilia.datapath.objects import OBJECTS_DIR, LoadOptions, load
-from cilia.net.netns import inside, new_netns
-from cilia.netlink import requests
-from cilia.netlink.rtnetlink import RtNetlink
-from cilia.proxy.processes import EnvoyRecord
+from cilia.envoy.processes import EnvoyRecord
+from cilia.kernel.datapath.objects import OBJECTS_DIR, LoadOptions, load
+from cilia.runtime.net.netns import inside, new_netns
+from cilia.runtime.netlink import requests
+from cilia.runtime.netlink.rtnetlink import RtNetlink
 from services.proxy.access_pipe import ENVOY_DIRECTORY
 from services.proxy.process import EnvoyProcess
 from services.proxy.steering import Steering

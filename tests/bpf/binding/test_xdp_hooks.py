@@ -12,20 +12,20 @@ from pathlib import Path
 import pytest
 from msgspec.structs import replace
 
+from cilia.cli.localcluster.namespaces import ip
+from cilia.cli.localcluster.offloads import Offload, configure_xdp_peer, set_offload
 from cilia.contracts.ids import NodeName
-from cilia.datapath.descriptor import Descriptor
-from cilia.datapath.links import AttachType, Link, ensure_attached
-from cilia.datapath.objects import LoadedObject
-from cilia.localcluster.namespaces import ip
-from cilia.localcluster.offloads import Offload, configure_xdp_peer, set_offload
-from cilia.net.netns import inside, new_netns
-from services.agent.config import Config
-from services.agent.datapath.loader import datapath
-from services.agent.datapath.loader.attachments import XDP_LINKS
-from services.agent.datapath.loader.devices import NodeDevices
-from services.agent.datapath.loader.xdp_hooks import XDP_FLAGS_DRV_MODE, XdpHooks, why_xdp_unsafe
-from services.agent.datapath.netlink.drivers import Driver, netdev_family, read_drivers
-from services.agent.lb.balancer.settings import BalancerConfig
+from cilia.kernel.datapath.descriptor import Descriptor
+from cilia.kernel.datapath.links import AttachType, Link, ensure_attached
+from cilia.kernel.datapath.objects import LoadedObject
+from cilia.runtime.net.netns import inside, new_netns
+from services.agent.base.config import Config
+from services.agent.base.datapath.loader import datapath
+from services.agent.base.datapath.loader.attachments import XDP_LINKS
+from services.agent.base.datapath.loader.devices import NodeDevices
+from services.agent.base.datapath.loader.xdp_hooks import XDP_FLAGS_DRV_MODE, XdpHooks, why_xdp_unsafe
+from services.agent.base.datapath.netlink.drivers import Driver, netdev_family, read_drivers
+from services.agent.core.balancer.settings import BalancerConfig
 
 pytestmark = pytest.mark.skipif(not netdev_family(), reason="this kernel does not report the XDP features of devices")
 UPLINK, BRIDGE = 20, 21

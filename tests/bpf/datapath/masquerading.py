@@ -10,8 +10,8 @@ from scapy.layers.l2 import Ether
 from scapy.packet import Packet
 
 from cilia.abi.structs import CtEntry, NatEntry, NatKey
-from cilia.datapath.clock import TICKS_PER_SECOND, TICKS_WRAP
-from cilia.datapath.maps import Map
+from cilia.kernel.datapath.clock import TICKS_PER_SECOND, TICKS_WRAP
+from cilia.kernel.datapath.maps import Map
 from laboratory.datapath.rig import (
     A6,
     EGRESS,

@@ -6,7 +6,7 @@ import pytest
 
 from cilia.abi import maps, structs
 from cilia.abi.enums import DropReason, EventKind, Identity, PolicyPrecedence
-from cilia.datapath.links import AttachType
+from cilia.kernel.datapath.links import AttachType
 from laboratory.datapath.packets import udp
 from laboratory.datapath.rig import (
     A6,

@@ -15,17 +15,17 @@ from cilia.abi import maps, structs
 from cilia.abi.enums import DropReason, HostAddressKind
 from cilia.contracts.loadbalancer import TraceService
 from cilia.contracts.services import Algorithm, Backend, BackendState, Balancing, ServicePort
-from cilia.datapath.clock import TICKS_PER_SECOND
-from cilia.datapath.objects import LoadedObject, LoadOptions, load
-from cilia.datapath.rcu import synchronize_rcu
-from cilia.errors import Refused
+from cilia.kernel.datapath.clock import TICKS_PER_SECOND
+from cilia.kernel.datapath.objects import LoadedObject, LoadOptions, load
+from cilia.kernel.datapath.rcu import synchronize_rcu
+from cilia.runtime.errors import Refused
 from laboratory.service_maps import HERE, WEB, service_view, set_services
 from services.agent.base.address import ip_text, parse_packed, unpack_ip
-from services.agent.lb.balancer.desired import build_entries
-from services.agent.lb.balancer.directory import ServiceView
-from services.agent.lb.balancer.lookup import FrontendLookup
-from services.agent.lb.balancer.maps import ServiceMaps
-from services.agent.lb.balancer.tracer import Tracer
+from services.agent.core.balancer.desired import build_entries
+from services.agent.core.balancer.directory import ServiceView
+from services.agent.core.balancer.lookup import FrontendLookup
+from services.agent.core.balancer.maps import ServiceMaps
+from services.agent.core.balancer.tracer import Tracer
 from tools.build import ROOT, compile_bpf
 
 VIP, VIP6 = WEB.cluster_ips

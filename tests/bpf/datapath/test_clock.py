@@ -4,7 +4,7 @@ import time
 
 import pytest
 
-from cilia.datapath.clock import TICKS_PER_SECOND, TICKS_WRAP, CoarseClock
+from cilia.kernel.datapath.clock import TICKS_PER_SECOND, TICKS_WRAP, CoarseClock
 from laboratory.datapath.packets import tcp
 from laboratory.datapath.rig import EGRESS, INGRESS, A, B, Node
 

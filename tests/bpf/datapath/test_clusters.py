@@ -20,7 +20,7 @@ from cilia.contracts.identities import CLUSTER_ID_BITS, Numbering
 from cilia.contracts.ids import NodeName
 from cilia.contracts.mesh import Cluster
 from cilia.contracts.tables import Node as NodeRow
-from cilia.datapath.links import AttachType
+from cilia.kernel.datapath.links import AttachType
 from laboratory.datapath.packets import tcp, udp
 from laboratory.datapath.rig import (
     A6,
@@ -42,8 +42,8 @@ from laboratory.datapath.rig import (
     populate,
 )
 from services.agent.base.address import pack_ip
-from services.agent.network.mesh.claims import PrefixClaims
-from services.agent.network.mesh.desired import location_of
+from services.agent.features.mesh.claims import PrefixClaims
+from services.agent.features.mesh.desired import location_of
 from tests.bpf.datapath.test_traffic import attach
 from tests.bpf.datapath.test_tunnel_senders import FALSE, FRESH, SECONDS, UNKNOWN, Sender, Tunnel, open_tunnel
 

@@ -20,7 +20,7 @@ from laboratory.datapath.rig import (
     reset,
 )
 from laboratory.service_maps import WEB, service_view, set_services
-from services.agent.datapath.conntrack.pairs import hop_bits_of
+from services.agent.core.conntrack.pairs import hop_bits_of
 from tests.bpf.datapath.test_tunnel_senders import Tunnel, open_tunnel
 
 pytestmark = pytest.mark.usefixtures("one_cpu")

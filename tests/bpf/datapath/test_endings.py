@@ -8,8 +8,8 @@ from cilia.abi.enums import CtState
 from cilia.abi.structs import CtEntry
 from laboratory.datapath.packets import tcp
 from laboratory.datapath.rig import A6, B6, EGRESS, INGRESS, TC_ACT_REDIRECT, A, B, Node, Pod
-from services.agent.datapath.conntrack.gc import lifetime_seconds
-from services.agent.datapath.conntrack.settings import TimeoutConfig
+from services.agent.core.conntrack.gc import lifetime_seconds
+from services.agent.core.conntrack.settings import TimeoutConfig
 
 TIMEOUTS = TimeoutConfig()
 CLIENT, SERVER = 1000, 500_000

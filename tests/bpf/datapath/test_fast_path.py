@@ -12,8 +12,8 @@ from scapy.layers.inet import IP, TCP, UDP
 
 from cilia.abi.enums import ChangePart, Hook, Outcome
 from cilia.abi.structs import CtEntry, Event
-from cilia.datapath.clock import TICKS_PER_SECOND
-from cilia.datapath.programs import RunResult
+from cilia.kernel.datapath.clock import TICKS_PER_SECOND
+from cilia.kernel.datapath.programs import RunResult
 from laboratory.datapath.packets import echo, sent, tcp, udp
 from laboratory.datapath.rig import (
     A6,

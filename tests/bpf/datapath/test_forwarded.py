@@ -3,7 +3,7 @@
 import pytest
 
 from cilia.contracts.identities import Reserved
-from cilia.datapath.programs import skb_context
+from cilia.kernel.datapath.programs import skb_context
 from laboratory.datapath.packets import udp
 from laboratory.datapath.rig import (
     A6,

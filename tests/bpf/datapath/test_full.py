@@ -7,7 +7,7 @@ import pytest
 
 from cilia.abi.enums import DropReason, EventKind, Hook
 from cilia.abi.structs import Ct4Key
-from cilia.datapath.clock import CoarseClock
+from cilia.kernel.datapath.clock import CoarseClock
 from laboratory.datapath.packets import tcp
 from laboratory.datapath.rig import (
     EGRESS,
@@ -22,7 +22,7 @@ from laboratory.datapath.rig import (
     node,
     populate,
 )
-from services.agent.datapath.conntrack.quota import FlowQuota
+from services.agent.core.conntrack.quota import FlowQuota
 
 pytestmark = pytest.mark.usefixtures("one_cpu")
 SLOTS = 12

@@ -19,9 +19,9 @@ from laboratory.datapath.rig import (
     populate,
 )
 from services.agent.base.address import Prefix, ip_to_int, ipv4_to_int
-from services.agent.network.ipcache.location import Location
-from services.agent.network.ipcache.maps import IpcacheMap
-from services.agent.network.ipcache.revisions import AddressRevisions
+from services.agent.core.ipcache.location import Location
+from services.agent.core.ipcache.maps import IpcacheMap
+from services.agent.core.ipcache.revisions import AddressRevisions
 
 FIRST, SECOND, THIRD = (Prefix(ip_to_int(f"10.9.0.{last}")) for last in (1, 2, 3))
 

@@ -4,7 +4,7 @@ import pytest
 
 from cilia.abi.enums import DropReason
 from cilia.contracts.identities import Reserved, host_range
-from cilia.policy.engine.mapstate import DENY
+from cilia.model.policy.engine.mapstate import DENY
 from laboratory.datapath.packets import tcp
 from laboratory.datapath.rig import EGRESS, INGRESS, A, Node, Pod
 

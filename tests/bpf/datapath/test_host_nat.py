@@ -2,10 +2,10 @@
 
 import pytest
 
-from cilia.datapath.programs import skb_context
+from cilia.kernel.datapath.programs import skb_context
 from laboratory.datapath.packets import udp
 from laboratory.datapath.rig import A6, B6, EGRESS, INGRESS, TC_ACT_OK, TC_ACT_REDIRECT, TC_ACT_SHOT, A, B, Node, Pod, R
-from services.agent.datapath.conntrack.gc import is_host_nat_entry
+from services.agent.core.conntrack.gc import is_host_nat_entry
 
 both_families = pytest.mark.parametrize(("client", "server"), [(A, B), (A6, B6)], ids=["IPv4", "IPv6"])
 

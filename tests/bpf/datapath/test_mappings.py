@@ -6,11 +6,11 @@ from typing import Any
 import pytest
 
 from cilia.abi.structs import CtEntry
-from cilia.datapath.clock import CoarseClock
-from cilia.datapath.maps import Map
+from cilia.kernel.datapath.clock import CoarseClock
+from cilia.kernel.datapath.maps import Map
 from laboratory.datapath.packets import echo, tcp, udp
 from laboratory.datapath.rig import A6, EGRESS, POD_PROGRAMS, W6, A, B, Node, Pod, W, node, populate, reset
-from services.agent.network.nat.gc import NatGc
+from services.agent.core.nat.gc import NatGc
 
 FAMILIES = [(A, W), (A6, W6)]
 IDS = ["IPv4", "IPv6"]

@@ -10,15 +10,15 @@ from scapy.packet import Packet
 
 from cilia.abi import maps
 from cilia.abi.enums import EventKind, Hook, NextHopKind, Outcome
-from cilia.datapath.conversion import fields_of
-from cilia.datapath.errors import CannotMigrate, MapFull, MapMismatch
-from cilia.datapath.format_1 import OLD_MAP_NAMES
-from cilia.datapath.map_info import open_map_info
-from cilia.datapath.maps import Map
-from cilia.datapath.migration import COMMIT_MARKER, Migration, recover
-from cilia.datapath.objects import NEXT_PINS_DIR, OBJECTS_DIR, LoadedObject, LoadOptions, load
-from cilia.datapath.programs import skb_context
-from cilia.datapath.table import open_raw, read_header
+from cilia.kernel.datapath.conversion import fields_of
+from cilia.kernel.datapath.errors import CannotMigrate, MapFull, MapMismatch
+from cilia.kernel.datapath.format_1 import OLD_MAP_NAMES
+from cilia.kernel.datapath.map_info import open_map_info
+from cilia.kernel.datapath.maps import Map
+from cilia.kernel.datapath.migration import COMMIT_MARKER, Migration, recover
+from cilia.kernel.datapath.objects import NEXT_PINS_DIR, OBJECTS_DIR, LoadedObject, LoadOptions, load
+from cilia.kernel.datapath.programs import skb_context
+from cilia.kernel.datapath.table import open_raw, read_header
 from laboratory.datapath.packets import tcp
 from laboratory.datapath.rig import (
     EGRESS,
@@ -33,8 +33,8 @@ from laboratory.datapath.rig import (
     node,
     populate,
 )
-from services.agent.datapath.loader.settings import MapSizes
-from services.agent.datapath.loader.sizes import max_entries, may_have_ipv6
+from services.agent.base.datapath.loader.settings import MapSizes
+from services.agent.base.datapath.loader.sizes import max_entries, may_have_ipv6
 from tests.bpf.datapath.variant import FORMAT_2, SMALLER_NAMES, WIDER_FLOWS, WIDER_POLICY, compile_variant
 from tools.build import ROOT, compile_bpf
 

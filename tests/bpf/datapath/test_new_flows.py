@@ -6,7 +6,7 @@ from contextlib import closing
 import pytest
 
 from cilia.abi.enums import DropReason, Hook, Outcome
-from cilia.datapath.clock import CoarseClock
+from cilia.kernel.datapath.clock import CoarseClock
 from laboratory.datapath.packets import echo, tcp, udp
 from laboratory.datapath.rig import (
     A6,
@@ -24,7 +24,7 @@ from laboratory.datapath.rig import (
     node,
     populate,
 )
-from services.agent.datapath.conntrack.quota import FlowQuota
+from services.agent.core.conntrack.quota import FlowQuota
 from tests.bpf.datapath.test_denials import reason_of
 from tests.bpf.datapath.test_fast_path import close_silently
 

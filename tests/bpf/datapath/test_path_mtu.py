@@ -8,7 +8,7 @@ from scapy.layers.inet6 import ICMPv6PacketTooBig, IPv6
 from scapy.layers.l2 import Ether
 
 from cilia.abi.enums import DropReason
-from cilia.datapath.features import reads_kernel_context
+from cilia.kernel.datapath.features import reads_kernel_context
 from laboratory.datapath.packets import sent
 from laboratory.datapath.rig import (
     A6,

@@ -5,7 +5,7 @@ the queue, and a forged packet mark cannot bypass it.
 import struct
 
 from cilia.abi.enums import EndpointFlag
-from cilia.datapath.programs import skb_context
+from cilia.kernel.datapath.programs import skb_context
 from laboratory.datapath.packets import udp
 from laboratory.datapath.rig import EGRESS, INGRESS, TC_ACT_OK, TC_ACT_REDIRECT, TC_ACT_SHOT, A, B, Node
 

@@ -8,8 +8,8 @@ import pytest
 from cilia.abi import maps
 from cilia.abi.enums import DropReason, Hook
 from cilia.abi.offsets import FlowAccountOffset
-from cilia.datapath.array_memory import ArrayMemory
-from cilia.datapath.clock import CoarseClock
+from cilia.kernel.datapath.array_memory import ArrayMemory
+from cilia.kernel.datapath.clock import CoarseClock
 from laboratory.datapath.packets import tcp, udp
 from laboratory.datapath.rig import (
     A6,
@@ -28,9 +28,9 @@ from laboratory.datapath.rig import (
     node,
     populate,
 )
-from services.agent.datapath.conntrack.gc import ConntrackGc
-from services.agent.datapath.conntrack.quota import FlowQuota
-from services.agent.datapath.conntrack.settings import TimeoutConfig
+from services.agent.core.conntrack.gc import ConntrackGc
+from services.agent.core.conntrack.quota import FlowQuota
+from services.agent.core.conntrack.settings import TimeoutConfig
 
 ENTRIES = 1024
 SHARE = 0.25

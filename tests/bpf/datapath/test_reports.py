@@ -9,7 +9,7 @@ import pytest
 from cilia.abi import maps
 from cilia.abi.enums import EventKind, Hook, Outcome
 from cilia.abi.structs import Event, EventBudget
-from cilia.datapath.clock import TICKS_PER_SECOND, CoarseClock
+from cilia.kernel.datapath.clock import TICKS_PER_SECOND, CoarseClock
 from laboratory.datapath.packets import tcp
 from laboratory.datapath.rig import (
     EGRESS,

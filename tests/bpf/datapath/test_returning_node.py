@@ -7,7 +7,7 @@ node, so host policy would deny a pod that it allows.
 import pytest
 
 from cilia.abi.enums import DropReason, NextHopKind
-from cilia.datapath.clock import TICKS_PER_SECOND
+from cilia.kernel.datapath.clock import TICKS_PER_SECOND
 from laboratory.datapath.packets import tcp, udp
 from laboratory.datapath.rig import (
     EGRESS,

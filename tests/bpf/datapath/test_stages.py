@@ -9,8 +9,8 @@ from scapy.layers.inet import TCP, UDP
 from cilia.abi import maps
 from cilia.abi.enums import DropReason, EndpointFlag, Hook, NextHopKind
 from cilia.abi.structs import Ct4Key
-from cilia.datapath.clock import TICKS_PER_SECOND, CoarseClock
-from cilia.datapath.programs import skb_context
+from cilia.kernel.datapath.clock import TICKS_PER_SECOND, CoarseClock
+from cilia.kernel.datapath.programs import skb_context
 from laboratory.datapath.edge import wire_up
 from laboratory.datapath.packets import sent, tcp, udp
 from laboratory.datapath.rig import (
@@ -37,7 +37,7 @@ from laboratory.datapath.rig import (
     populate,
     reset,
 )
-from services.agent.datapath.conntrack.quota import FlowQuota
+from services.agent.core.conntrack.quota import FlowQuota
 from tests.bpf.datapath.test_fast_path import SPENT, open_ports
 from tests.bpf.datapath.test_queued import run_marked
 from tests.bpf.datapath.variant import compile_variant

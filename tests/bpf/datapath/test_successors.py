@@ -7,7 +7,7 @@ from contextlib import closing
 import pytest
 
 from cilia.abi.enums import DropReason
-from cilia.datapath.clock import TICKS_PER_SECOND
+from cilia.kernel.datapath.clock import TICKS_PER_SECOND
 from laboratory.datapath.packets import tcp, udp
 from laboratory.datapath.rig import (
     A6,
@@ -25,7 +25,7 @@ from laboratory.datapath.rig import (
     populate,
 )
 from services.agent.base.address import ip_to_int
-from services.agent.network.ipcache.new_owners import NewOwners, Takeover
+from services.agent.core.ipcache.new_owners import NewOwners, Takeover
 
 FAMILIES = ["IPv4", "IPv6"]
 ENDS = {"IPv4": (A, B, R), "IPv6": (A6, B6, R6)}

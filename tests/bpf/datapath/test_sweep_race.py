@@ -4,7 +4,7 @@ from cilia.abi import maps
 from cilia.abi.structs import Ct4Key
 from laboratory.datapath.packets import tcp
 from laboratory.datapath.rig import EGRESS, A, W
-from services.agent.datapath.conntrack.gc import FlowTable
+from services.agent.core.conntrack.gc import FlowTable
 
 
 def test_conntrack_gc_removes_closed_entry_unless_new_connection_reused_it(here):

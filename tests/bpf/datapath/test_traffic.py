@@ -12,8 +12,8 @@ from pyroute2.netlink.exceptions import NetlinkError
 from scapy.layers.inet import ICMP
 
 from cilia.abi.enums import DropReason, Hook
-from cilia.datapath.features import has_tcx
-from cilia.datapath.links import AttachType, Link
+from cilia.kernel.datapath.features import has_tcx
+from cilia.kernel.datapath.links import AttachType, Link
 from laboratory.datapath.namespace import Namespace
 from laboratory.datapath.rig import (
     EGRESS,

@@ -8,13 +8,13 @@ import pytest
 from cilia.abi import maps
 from cilia.abi.enums import CtRole, CtState, TcpFlag
 from cilia.abi.structs import CT_ENTRY, CtEntry, CtTwin
-from cilia.datapath.clock import TICKS_PER_SECOND, TICKS_WRAP
-from cilia.datapath.triage import FlowTriage
+from cilia.kernel.datapath.clock import TICKS_PER_SECOND, TICKS_WRAP
+from cilia.kernel.datapath.triage import FlowTriage
 from services.agent.base.address import ip_to_int, pack_ip
-from services.agent.datapath.conntrack.gc import ConntrackGc
-from services.agent.datapath.conntrack.pairs import build_flow_key
-from services.agent.datapath.conntrack.quota import FlowQuota
-from services.agent.datapath.conntrack.settings import TimeoutConfig
+from services.agent.core.conntrack.gc import ConntrackGc
+from services.agent.core.conntrack.pairs import build_flow_key
+from services.agent.core.conntrack.quota import FlowQuota
+from services.agent.core.conntrack.settings import TimeoutConfig
 
 EMPTY = CtEntry.unpack(bytes(CT_ENTRY.size))
 

@@ -15,7 +15,7 @@ from scapy.packet import Raw
 
 from cilia.abi.enums import DropReason, EventKind
 from cilia.abi.structs import Event
-from cilia.datapath.links import AttachType
+from cilia.kernel.datapath.links import AttachType
 from laboratory.datapath.packets import tcp, udp
 from laboratory.datapath.rig import (
     A6,

@@ -4,7 +4,7 @@ import pytest
 
 from laboratory.datapath.packets import tcp
 from laboratory.datapath.rig import EGRESS, INGRESS, POD_PROGRAMS, A, B, R, W, node, populate
-from tests.unit.agent.monitoring.flows.test_naming import named
+from tests.unit.agent.core.flows.test_naming import named
 
 pytestmark = pytest.mark.usefixtures("one_cpu")
 

@@ -9,7 +9,7 @@ from laboratory.datapath import rig
 from laboratory.datapath.packets import tcp
 from laboratory.datapath.rig import INGRESS, WORLD, Pod
 from laboratory.dns.scene import ALLOW, DENY, dns_rule, plain, record, response, to_fqdns
-from services.agent.network.node.pool import REUSE_DELAY_SECONDS
+from services.agent.core.node.pool import REUSE_DELAY_SECONDS
 
 PREFIX, DB = 1 << 24 | 1, to_fqdns("db.test")
 

@@ -12,7 +12,7 @@ import dns.rrset
 import dns.wire
 from dns.message import make_query
 
-from cilia.dns.patterns import normalize_pattern
+from cilia.model.dns.patterns import normalize_pattern
 from laboratory.datapath.rig import mapped
 from laboratory.dns.scene import dns_rule, record, response, wire
 

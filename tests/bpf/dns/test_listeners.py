@@ -14,14 +14,14 @@ from cilia.abi.enums import MoveState, ProxyLink
 from cilia.abi.structs import HandshakeKey, HttpProxy, ProxyUser
 from cilia.contracts.layer7 import HttpRule, Layer7, Layer7Rule, SecretRef, TlsContext, Unmatched
 from cilia.contracts.tables import PROXY_PROTOCOL, PolicyEntry, PolicyKey
-from cilia.datapath.programs import skb_context
+from cilia.kernel.datapath.programs import skb_context
 from laboratory.datapath.packets import tcp
 from laboratory.datapath.rig import TC_ACT_SHOT, WORLD, Pod, mapped
 from laboratory.dns.scene import ALLOW, DENY, dns_rule, plain, to_fqdns
-from services.agent.security.policy.automaton_maps import AutomatonMaps
-from services.agent.security.proxy.listeners import ListenerTable
-from services.agent.security.proxy.names import find_combinations, name_lists
-from services.agent.security.proxy.overlaps import ListenerVariants
+from services.agent.core.policy.automaton_maps import AutomatonMaps
+from services.agent.features.proxy.listeners import ListenerTable
+from services.agent.features.proxy.names import find_combinations, name_lists
+from services.agent.features.proxy.overlaps import ListenerVariants
 
 MAC, LINK, OWN_NETNS = bytes.fromhex("02dd00000002"), "uplink", 0xFFFF_FFFF
 

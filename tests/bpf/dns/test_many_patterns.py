@@ -2,7 +2,7 @@
 
 import pytest
 
-from cilia.dns import automaton
+from cilia.model.dns import automaton
 from laboratory.datapath.rig import WORLD, Pod
 from laboratory.dns.scene import dns_rule, to_fqdns
 from tests.bpf.dns.test_listeners import envoy, rule

@@ -12,7 +12,7 @@ from scapy.layers.l2 import Ether
 from cilia.abi import maps
 from cilia.abi.enums import DnsOutcome
 from cilia.abi.structs import DnsProxy, DnsRequest
-from cilia.datapath.programs import skb_context
+from cilia.kernel.datapath.programs import skb_context
 from laboratory.datapath.packets import tcp
 from laboratory.datapath.rig import TC_ACT_SHOT, mapped
 from laboratory.dns.scene import ALLOW, dns_rule, plain, record, response, to_fqdns, wire

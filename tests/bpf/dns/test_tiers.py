@@ -3,9 +3,9 @@
 import pytest
 
 from cilia.contracts.tables import NO_NAMES, PolicyEntry
-from cilia.policy.engine.differences import key_of
-from cilia.policy.engine.mapstate import Match
-from cilia.policy.engine.tier_entries import RESOLVER_MARK, Outcome, encode_outcomes, join_families
+from cilia.model.policy.engine.differences import key_of
+from cilia.model.policy.engine.mapstate import Match
+from cilia.model.policy.engine.tier_entries import RESOLVER_MARK, Outcome, encode_outcomes, join_families
 from laboratory.datapath.rig import INGRESS, WORLD
 from laboratory.dns.scene import ALLOW, DENY, dns_rule, plain, to_fqdns
 

@@ -7,7 +7,7 @@ from contextlib import ExitStack
 
 import pytest
 
-from cilia.datapath.features import BPFFS, ensure_bpffs
+from cilia.kernel.datapath.features import BPFFS, ensure_bpffs
 from laboratory.datapath.rig import R6, W6, R, W
 from tests.bpf.egress_nat.network import NODES, Gateway, World
 

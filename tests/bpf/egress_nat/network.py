@@ -11,21 +11,21 @@ from cilia.abi import maps
 from cilia.abi.enums import DeviceRole, DropReason, EgressFrame, EgressWire, Hook, HostAddressKind, Identity
 from cilia.abi.structs import Device, EgressHeader, EgressProbe, HostAddressKey, IpcacheEntry
 from cilia.contracts.egress import EgressPolicy, GatewayGroup, GatewayNode
-from cilia.datapath.features import missing_features
+from cilia.kernel.datapath.features import missing_features
 from laboratory.datapath import rig
 from laboratory.datapath.namespace import Namespace
 from laboratory.datapath.rig import OTHER_NODE, W6, Pod, W
 from services.agent.base.address import ipv4_to_int
-from services.agent.config import Config
-from services.agent.datapath.conntrack.settings import TimeoutConfig
-from services.agent.datapath.loader.devices import VXLAN, NodeDevices
-from services.agent.datapath.loader.egress_hooks import EgressHooks
-from services.agent.datapath.loader.settings import MapSizes
-from services.agent.datapath.netlink.xfrm import read_outbound_selectors
-from services.agent.egress.gateway.desired import plan_group
-from services.agent.egress.gateway.host import read_host
-from services.agent.egress.gateway.ipsec import respect_ipsec
-from services.agent.egress.gateway.maps import GatewayMaps
+from services.agent.base.config import Config
+from services.agent.base.datapath.loader.devices import VXLAN, NodeDevices
+from services.agent.base.datapath.loader.egress_hooks import EgressHooks
+from services.agent.base.datapath.loader.settings import MapSizes
+from services.agent.base.datapath.netlink.xfrm import read_outbound_selectors
+from services.agent.core.conntrack.settings import TimeoutConfig
+from services.agent.features.egress.gateway.desired import plan_group
+from services.agent.features.egress.gateway.host import read_host
+from services.agent.features.egress.gateway.ipsec import respect_ipsec
+from services.agent.features.egress.gateway.maps import GatewayMaps
 from tests.bpf.host.machine import SECONDS, configure, open_socket
 
 HAS_TCX = not any("TCX" in each for each in missing_features())

@@ -8,17 +8,17 @@ from unittest.mock import AsyncMock
 from msgspec.structs import replace
 
 from cilia.abi import maps
-from cilia.concurrency.notify import Signal
 from cilia.contracts.egress import EgressPolicy, ServedGroup
-from cilia.datapath.links import BEFORE_ALL, AttachType, ensure_attached
-from cilia.netlink.tc import EGRESS_HANDLE, HANDLE, Side, TrafficControl
+from cilia.kernel.datapath.links import BEFORE_ALL, AttachType, ensure_attached
+from cilia.runtime.concurrency.notify import Signal
+from cilia.runtime.netlink.tc import EGRESS_HANDLE, HANDLE, Side, TrafficControl
 from laboratory.datapath.packets import tcp
 from laboratory.datapath.rig import R, W
-from services.agent.datapath.conntrack.settings import TimeoutConfig
-from services.agent.datapath.loader.attachments import FROM_OVERLAY, AttachPoint
-from services.agent.datapath.loader.egress_hooks import PORTS_MAP, drop_egress_hooks
-from services.agent.egress.gateway.subsystem import CHECK_SECONDS, EgressGateway
-from services.agent.egress.policies import EgressReport
+from services.agent.base.datapath.loader.attachments import FROM_OVERLAY, AttachPoint
+from services.agent.base.datapath.loader.egress_hooks import PORTS_MAP, drop_egress_hooks
+from services.agent.core.conntrack.settings import TimeoutConfig
+from services.agent.features.egress.gateway.subsystem import CHECK_SECONDS, EgressGateway
+from services.agent.features.egress.policies import EgressReport
 from tests.bpf.egress_nat.network import HAS_TCX, OWN
 from tests.bpf.host.machine import SECONDS, configure
 

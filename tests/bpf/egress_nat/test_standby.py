@@ -4,13 +4,18 @@ from contextlib import ExitStack, closing
 
 import pytest
 
-from cilia.net.readiness import readable
+from cilia.runtime.net.readiness import readable
 from laboratory.datapath.packets import error, tcp, udp
 from laboratory.datapath.rig import R, W
-from services.agent.datapath.loader.devices import VXLAN
-from services.agent.egress.gateway.peers import MAX_MISSES, MISSES_UNTIL_ABSENT, MISSES_UNTIL_STALE, PeerSockets
-from services.agent.egress.gateway.reconciler import GroupReconciler
-from services.agent.egress.source.wire import Wire
+from services.agent.base.datapath.loader.devices import VXLAN
+from services.agent.features.egress.gateway.peers import (
+    MAX_MISSES,
+    MISSES_UNTIL_ABSENT,
+    MISSES_UNTIL_STALE,
+    PeerSockets,
+)
+from services.agent.features.egress.gateway.reconciler import GroupReconciler
+from services.agent.features.egress.source.wire import Wire
 from tests.bpf.egress_nat.network import FLOATING, OWN, source_of
 from tests.bpf.host.machine import SECONDS
 

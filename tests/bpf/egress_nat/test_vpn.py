@@ -13,7 +13,7 @@ from cilia.abi import maps
 from cilia.abi.enums import DeviceRole, DropReason, EgressFrame, L3Kind
 from cilia.abi.structs import Device
 from cilia.contracts.egress import GatewayGroup
-from cilia.net.readiness import readable
+from cilia.runtime.net.readiness import readable
 from laboratory.datapath.packets import error, is_ipv6, tcp, udp
 from laboratory.datapath.rig import R, W
 from tests.bpf.egress_nat.network import OWN, source_of

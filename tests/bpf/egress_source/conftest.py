@@ -7,7 +7,7 @@ from cilia.contracts.tables import PolicyKey
 from laboratory.datapath import rig
 from laboratory.dns.scene import ALLOW, open_scene, plain
 from laboratory.service_maps import set_services
-from services.agent.egress.source import failover
+from services.agent.features.egress.source import failover
 from tests.bpf.egress_source.site import Site, open_network
 
 

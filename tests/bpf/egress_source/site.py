@@ -16,21 +16,21 @@ from scapy.layers.l2 import Ether
 from cilia.abi import maps
 from cilia.abi.enums import DropReason, EgressFrame, EgressWire, Hook, Outcome
 from cilia.abi.structs import EgressHeader
-from cilia.concurrency.notify import Signal
 from cilia.contracts.egress import EgressPolicy, EgressSelector, GatewayGroup, GatewayNode
 from cilia.contracts.labels import NAMESPACE
-from cilia.datapath.links import AttachType
-from cilia.egress.matching import rank_groups, select
+from cilia.kernel.datapath.links import AttachType
+from cilia.model.egress.matching import rank_groups, select
+from cilia.runtime.concurrency.notify import Signal
 from laboratory.datapath import rig
 from laboratory.datapath.namespace import Namespace
 from laboratory.datapath.packets import tcp
-from services.agent.datapath.loader.devices import VXLAN
-from services.agent.egress.policies import EgressReport
-from services.agent.egress.source.subsystem import EgressSource
-from services.agent.egress.source.wire import VXLAN_HEADER
-from services.agent.network.ipcache.revisions import AddressRevisions
-from services.agent.pods.endpoint.maps import EndpointMap
-from services.agent.pods.endpoint.store import Endpoints, Pod
+from services.agent.base.datapath.loader.devices import VXLAN
+from services.agent.core.endpoint.maps import EndpointMap
+from services.agent.core.endpoint.store import Endpoints, Pod
+from services.agent.core.ipcache.revisions import AddressRevisions
+from services.agent.features.egress.policies import EgressReport
+from services.agent.features.egress.source.subsystem import EgressSource
+from services.agent.features.egress.source.wire import VXLAN_HEADER
 from tests.bpf.datapath.test_traffic import attach, move
 
 NODES = {"one": rig.OTHER_NODE, "two": "192.0.2.3", "other": "192.0.2.4"}

@@ -14,14 +14,14 @@ from scapy.layers.l2 import Ether
 from cilia.abi import maps
 from cilia.abi.enums import DropReason
 from cilia.contracts.tables import PrefixRow
-from cilia.datapath.objects import OBJECTS_DIR, LoadOptions, load
+from cilia.kernel.datapath.objects import OBJECTS_DIR, LoadOptions, load
 from laboratory.datapath import rig
 from laboratory.datapath.packets import sent, udp
-from services.agent.datapath.loader.datapath import EGRESS_PATH_ENTRIES, unpin_egress_rules
-from services.agent.egress.source import failover
-from services.agent.egress.source.resets import build_keepalive
-from services.agent.egress.source.wire import Wire
-from services.agent.pods.endpoint.store import Endpoints
+from services.agent.base.datapath.loader.datapath import EGRESS_PATH_ENTRIES, unpin_egress_rules
+from services.agent.core.endpoint.store import Endpoints
+from services.agent.features.egress.source import failover
+from services.agent.features.egress.source.resets import build_keepalive
+from services.agent.features.egress.source.wire import Wire
 from tests.bpf.egress_source.site import GROUP, MAX_RULES, SECONDS, listed_policy, policy, record_of, until
 
 NO_GATEWAY = DropReason.NO_EGRESS_GATEWAY

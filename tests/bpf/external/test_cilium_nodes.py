@@ -8,7 +8,7 @@ from scapy.packet import Raw
 from cilia.abi.enums import DropReason, IpcacheFlag
 from cilia.contracts.identities import Reserved
 from cilia.contracts.services import Forwarding
-from cilia.net.readiness import readable
+from cilia.runtime.net.readiness import readable
 from laboratory.datapath.edge import PEER, PEER_MAC, POD, ROUTER, framed, got, wired
 from laboratory.datapath.rig import EGRESS, GATEWAY, GATEWAY6, INGRESS, NODE, OTHER_NODE, R6, REMOTE_NODE, WORLD, A, R
 from laboratory.datapath.talk import TCPS, End

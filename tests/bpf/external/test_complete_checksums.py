@@ -5,8 +5,8 @@ import errno
 import pytest
 
 from cilia.abi.enums import Way
-from cilia.datapath.errors import KernelError
-from cilia.datapath.programs import skb_context
+from cilia.kernel.datapath.errors import KernelError
+from cilia.kernel.datapath.programs import skb_context
 from laboratory.datapath.edge import ROUTER, Edge, framed, got
 from laboratory.datapath.rig import EGRESS, TC_ACT_REDIRECT, WORLD, A
 from laboratory.datapath.talk import End, Talk

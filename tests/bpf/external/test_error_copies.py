@@ -10,8 +10,8 @@ from scapy.packet import Raw
 from cilia.abi import maps
 from cilia.abi.enums import DropReason, EntryNodeLimit, SharedBudget
 from cilia.abi.structs import EntryNode, EventBudget
-from cilia.datapath.clock import CoarseClock
-from cilia.net.readiness import readable
+from cilia.kernel.datapath.clock import CoarseClock
+from cilia.runtime.net.readiness import readable
 from laboratory.datapath import rig
 from laboratory.datapath.edge import PEER, POD, TICKS, framed, wired
 from laboratory.datapath.talk import ROUTERS

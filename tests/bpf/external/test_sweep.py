@@ -8,11 +8,11 @@ import pytest
 from cilia.abi import maps
 from cilia.abi.enums import Way
 from cilia.contracts.services import Algorithm, Forwarding
-from cilia.datapath.clock import TICKS_PER_SECOND, TICKS_WRAP
+from cilia.kernel.datapath.clock import TICKS_PER_SECOND, TICKS_WRAP
 from laboratory.datapath.edge import Edge
 from laboratory.datapath.talk import TCPS, UDPS
-from services.agent.datapath.conntrack.external import DSR_LOAD_SECONDS, ExternalFlows
-from services.agent.datapath.conntrack.settings import TimeoutConfig
+from services.agent.core.conntrack.external import DSR_LOAD_SECONDS, ExternalFlows
+from services.agent.core.conntrack.settings import TimeoutConfig
 
 TIMEOUTS = TimeoutConfig(tcp_seconds=100, tcp_ample_seconds=200, syn_seconds=20, other_seconds=30)
 TCP, UDP = TCPS[0], UDPS[1]

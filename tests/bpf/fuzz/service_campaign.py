@@ -11,8 +11,8 @@ from cilia.contracts.services import Algorithm, Backend, BackendState, Balancing
 from laboratory.datapath.rig import NODE, NODE6, W6, Node, W, reset
 from laboratory.service_maps import HERE, service_view, set_services
 from services.agent.base.address import ip_text
-from services.agent.lb.balancer.desired import build_entries
-from services.agent.lb.balancer.maps import ServiceMaps
+from services.agent.core.balancer.desired import build_entries
+from services.agent.core.balancer.maps import ServiceMaps
 from tests.bpf.fuzz import frames
 from tests.bpf.fuzz.campaign import CHANGES, FRAMES_PER_WORLD, Difference, Shares, compare_frame, compare_one
 from tests.bpf.fuzz.model import L4Address

@@ -13,7 +13,7 @@ from typing import Final, NamedTuple
 from cilia.abi.enums import CtRole, DropReason, Hook, Identity, IdentityScope
 from laboratory.datapath.rig import TC_ACT_REDIRECT
 from services.agent.base.address import pack_ip
-from services.agent.datapath.conntrack.pairs import build_flow_key
+from services.agent.core.conntrack.pairs import build_flow_key
 from tests.bpf.fuzz.model import ACK, FIN, IN, RST, SYN, Flow, FlowKey, L4Address, Model, account, flow_key_of
 from tests.bpf.fuzz.outcomes import End, Outcome, dropped, forwarded
 from tests.bpf.fuzz.parsing import TCP, UDP, Header

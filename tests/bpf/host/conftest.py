@@ -7,7 +7,7 @@ from contextlib import ExitStack
 
 import pytest
 
-from cilia.datapath.features import BPFFS, ensure_bpffs
+from cilia.kernel.datapath.features import BPFFS, ensure_bpffs
 from laboratory.datapath.rig import W6, W
 from tests.bpf.host.machine import HOST, HOST6, Machine
 

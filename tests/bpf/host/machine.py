@@ -12,13 +12,13 @@ from cilia.abi import maps
 from cilia.abi.enums import GuardPeer, HostConstant
 from cilia.abi.offsets import PolicySlotOffset
 from cilia.abi.structs import HostGuardKey, HostState
-from cilia.datapath.objects import OBJECTS_DIR, LoadOptions, load, read_map_names
-from cilia.datapath.programs import skb_context
-from cilia.datapath.raw_map import RawMap
+from cilia.kernel.datapath.objects import OBJECTS_DIR, LoadOptions, load, read_map_names
+from cilia.kernel.datapath.programs import skb_context
+from cilia.kernel.datapath.raw_map import RawMap
 from laboratory.datapath import rig
 from laboratory.datapath.namespace import Namespace
 from laboratory.datapath.rig import EGRESS, GATEWAY, INGRESS, NODE, NODE6, OTHER_NODE, W6, A, Pod, W
-from services.agent.datapath.loader.host_lookup import ensure_lookup
+from services.agent.base.datapath.loader.host_lookup import ensure_lookup
 from tests.bpf.datapath.test_traffic import move
 
 CONFIRMED, TRIAL = Pod("", 5005, slot=5), Pod("", 5006, slot=6)

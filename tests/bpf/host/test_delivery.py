@@ -5,13 +5,13 @@ import subprocess
 
 import pytest
 
-from cilia.datapath.links import Link
-from cilia.netlink.tc import TrafficControl
+from cilia.kernel.datapath.links import Link
+from cilia.runtime.netlink.tc import TrafficControl
 from laboratory.datapath import rig
 from laboratory.datapath.packets import udp
 from laboratory.datapath.rig import EGRESS, INGRESS, NODE, NODE6, W
-from services.agent.datapath.loader.host_hooks import drop_host_hooks
-from services.agent.datapath.loader.host_lookup import LOOKUP_PIN
+from services.agent.base.datapath.loader.host_hooks import drop_host_hooks
+from services.agent.base.datapath.loader.host_lookup import LOOKUP_PIN
 from tests.bpf.host.machine import HOST, TRIAL, configure, open_socket
 
 DATAGRAM = socket.SOCK_DGRAM

@@ -17,13 +17,13 @@ from cilia.abi import maps
 from cilia.abi.enums import DeviceRole, DnsOutcome, L3Kind
 from cilia.abi.structs import Device, DnsProxy, DnsRequest
 from cilia.contracts.host_policy import GuardedFlow
-from cilia.net.readiness import readable
+from cilia.runtime.net.readiness import readable
 from laboratory.datapath import rig
 from laboratory.datapath.namespace import Namespace
 from laboratory.datapath.packets import sent, tcp
 from laboratory.datapath.rig import EGRESS, INGRESS, NODE, NODE6, W6, A, Pod, W, mapped
 from laboratory.dns.scene import dns_rule, open_scene, record, response, to_fqdns, wire
-from services.agent.security.host_firewall.maps import FirewallMaps
+from services.agent.features.host_firewall.maps import FirewallMaps
 from tests.bpf.host.machine import CONFIRMED, HOST, SECONDS, configure, open_socket
 
 TARGET = Pod("198.18.0.1", rig.WORLD)

@@ -16,7 +16,7 @@ from laboratory.datapath.rig import EGRESS, INGRESS, WORLD, A, Pod, R, W, mapped
 from laboratory.datapath.talk import TCPS
 from laboratory.service_maps import service_view, set_services
 from services.agent.base.address import Prefix, ip_to_int
-from services.agent.network.ipcache.desired import Ipcache
+from services.agent.core.ipcache.desired import Ipcache
 from tests.bpf.host.machine import CONFIRMED, HOST, TRIAL, configure, open_socket
 
 OTHER = Pod(rig.OTHER_NODE, rig.REMOTE_NODE)

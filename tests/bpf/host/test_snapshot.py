@@ -17,8 +17,8 @@ from laboratory.datapath import rig
 from laboratory.datapath.packets import sent, tcp
 from laboratory.datapath.rig import EGRESS, A, Pod, R, W
 from laboratory.dns.scene import dns_rule, open_scene, wire
-from services.agent.security.host_firewall.maps import FirewallMaps
-from services.agent.security.host_firewall.snapshot import SNAPSHOT_SUBJECT
+from services.agent.features.host_firewall.maps import FirewallMaps
+from services.agent.features.host_firewall.snapshot import SNAPSHOT_SUBJECT
 from tests.bpf.host.machine import CONFIRMED, HOST
 
 CIDR, REST, NODE = PREFIX_SCOPE + 1, PREFIX_SCOPE + 2, NODE_SCOPE + 3

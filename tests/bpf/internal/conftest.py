@@ -5,7 +5,7 @@ from collections.abc import Iterator
 import pytest
 
 from cilia.abi import maps
-from cilia.datapath.features import reads_kernel_context
+from cilia.kernel.datapath.features import reads_kernel_context
 from laboratory.datapath.rig import EGRESS, INGRESS, SIZES, A, B, Node, empty, node, populate, reset
 from laboratory.service_maps import set_services
 from tests.bpf.internal.scene import MTU, Scene

@@ -13,7 +13,7 @@ from cilia.abi import maps
 from cilia.abi.enums import CtRole
 from cilia.abi.structs import CtEntry
 from cilia.contracts.services import Backend, BackendState, Balancing
-from cilia.datapath.maps import Map
+from cilia.kernel.datapath.maps import Map
 from laboratory.datapath import rig
 from laboratory.datapath.packets import PAYLOAD, sent
 from laboratory.datapath.rig import HOST, TC_ACT_SHOT, WORLD, Node, Pod

@@ -7,9 +7,9 @@ import pytest
 from cilia.abi.enums import DropReason
 from cilia.contracts.identities import Reserved
 from laboratory.datapath.rig import POD_PROGRAMS, node
-from services.agent.pods.endpoint.hold_map import HoldMap
-from services.agent.security.host_firewall.guards import API_SERVER, Server
-from services.agent.security.host_firewall.maps import FirewallMaps
+from services.agent.core.endpoint.hold_map import HoldMap
+from services.agent.features.host_firewall.guards import API_SERVER, Server
+from services.agent.features.host_firewall.maps import FirewallMaps
 from tests.bpf.internal.scene import BACK_PORT, Scene
 
 

@@ -6,7 +6,7 @@ from itertools import permutations
 
 from cilia.abi.enums import CtRole, CtState
 from cilia.contracts.services import Algorithm
-from cilia.datapath.clock import TICKS_WRAP
+from cilia.kernel.datapath.clock import TICKS_WRAP
 from laboratory.datapath.rig import empty
 from tests.bpf.internal.conftest import LONG_SECOND
 from tests.bpf.internal.scene import PORT, Scene, same

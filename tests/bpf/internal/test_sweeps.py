@@ -16,11 +16,11 @@ from cilia.contracts.services import Algorithm, ServicePort
 from laboratory.datapath.packets import sent
 from laboratory.datapath.rig import mapped
 from laboratory.service_maps import service_view, set_services
-from services.agent.api.mapview import dump_map
 from services.agent.base.address import ip_to_int
-from services.agent.datapath.conntrack.gc import FlowTable
-from services.agent.monitoring.flows.records.meter import TrafficMeter, TrafficReading
-from services.agent.monitoring.flows.records.naming import name_records
+from services.agent.core.api.mapview import dump_map
+from services.agent.core.conntrack.gc import FlowTable
+from services.agent.core.flows.records.meter import TrafficMeter, TrafficReading
+from services.agent.core.flows.records.naming import name_records
 from tests.bpf.datapath.masquerading import idle
 from tests.bpf.datapath.test_quota import Agent
 from tests.bpf.internal.scene import BACK_PORT, FRONT_PORT, PORT, Scene

@@ -10,20 +10,20 @@ from typing import Any, Final
 
 from cilia.abi import maps
 from cilia.abi.structs import SocketPod
+from cilia.cli.localcluster.namespaces import ip
 from cilia.contracts.ids import NodeName
 from cilia.contracts.services import Backend, Balancing
-from cilia.datapath.objects import OBJECTS_DIR, LoadOptions, load
-from cilia.localcluster.namespaces import ip
-from cilia.net.netns import inside, netns_cookie, new_netns
-from cilia.net.readiness import readable
-from cilia.reach.sockets import open_socket
+from cilia.kernel.datapath.objects import OBJECTS_DIR, LoadOptions, load
+from cilia.kernel.reach.sockets import open_socket
+from cilia.runtime.net.netns import inside, netns_cookie, new_netns
+from cilia.runtime.net.readiness import readable
 from laboratory.service_maps import WEB, service_view, set_services
 from services.agent.base.address import parse_packed
-from services.agent.config import Config
-from services.agent.datapath.loader.attachments import drop_all_links
-from services.agent.datapath.loader.devices import NodeDevices
-from services.agent.datapath.loader.socket_hooks import SocketHooks
-from services.agent.lb.balancer.settings import BalancerConfig
+from services.agent.base.config import Config
+from services.agent.base.datapath.loader.attachments import drop_all_links
+from services.agent.base.datapath.loader.devices import NodeDevices
+from services.agent.base.datapath.loader.socket_hooks import SocketHooks
+from services.agent.core.balancer.settings import BalancerConfig
 
 VIP4, VIP6 = WEB.cluster_ips
 VIPS: Final = (VIP4, VIP6, f"::ffff:{VIP4}")

@@ -10,23 +10,23 @@ from socket import SOCK_DGRAM
 import pytest
 
 from cilia.abi import maps
-from cilia.datapath.links import Link, LinkInfo
-from cilia.net.netns import inside
+from cilia.kernel.datapath.links import Link, LinkInfo
+from cilia.runtime.net.netns import inside
 from laboratory.ownership import record_as_owned
 from laboratory.runtimes.cgroups import remove_empty
 from laboratory.service_maps import service_view, set_services
-from services.agent import teardown
-from services.agent.datapath.loader import socket_hooks
-from services.agent.datapath.loader.attachments import SOCKET_LINKS, drop_all_links
-from services.agent.datapath.loader.socket_hooks import HOOKS, is_hooked, top_cgroup
-from services.agent.lb.balancer.settings import SocketScope
+from services.agent.base.datapath.loader import socket_hooks
+from services.agent.base.datapath.loader.attachments import SOCKET_LINKS, drop_all_links
+from services.agent.base.datapath.loader.socket_hooks import HOOKS, is_hooked, top_cgroup
+from services.agent.core.balancer.settings import SocketScope
+from services.agent.programs import teardown
 from tests.bpf.sockets.node import ONE, VIP4, Node
 
 AGENT = """
 import sys
-from services.agent.config import Config
-from services.agent.datapath.loader.devices import NodeDevices
-from services.agent.datapath.loader.socket_hooks import SocketHooks
+from services.agent.base.config import Config
+from services.agent.base.datapath.loader.devices import NodeDevices
+from services.agent.base.datapath.loader.socket_hooks import SocketHooks
 hooks = SocketHooks(Config(node="here", ipv4="192.0.2.1", pin_directory=sys.argv[1]), NodeDevices(0, 0, 0, (), 1500))
 hooks.enable()
 print(hooks.status().last_error, end="")

@@ -13,8 +13,8 @@ from cilia.abi import maps, structs
 from cilia.abi.enums import HostAddressKind, IpcacheFlag
 from cilia.abi.structs import HostAddressKey, IpcacheKey
 from cilia.contracts.services import Algorithm, Backend, BackendState
-from cilia.datapath.descriptor import get_pinned
-from cilia.datapath.raw_map import RawMap
+from cilia.kernel.datapath.descriptor import get_pinned
+from cilia.kernel.datapath.raw_map import RawMap
 from services.agent.base.address import parse_packed
 from tests.bpf.sockets.node import KINDS, NODE, ONE, POD, TWO, VIP4, VIP6, VIPS, Namespace, Node
 

@@ -18,14 +18,14 @@ from cilia.abi.structs import Event
 from cilia.contracts.ids import Identity
 from cilia.contracts.labels import workload
 from cilia.contracts.tables import PolicyEntry, PolicyKey
-from cilia.datapath.programs import skb_context
-from cilia.policy.engine.engine import Engine
-from cilia.policy.engine.events import IdentityPut, PolicyPut
-from cilia.policy.language.parse import parse_policies
+from cilia.kernel.datapath.programs import skb_context
+from cilia.model.policy.engine.engine import Engine
+from cilia.model.policy.engine.events import IdentityPut, PolicyPut
+from cilia.model.policy.language.parse import parse_policies
 from laboratory.datapath import rig
 from laboratory.datapath.packets import udp
 from laboratory.datapath.rig import A, B, Node
-from services.agent.security.policy.maps import PolicyMaps
+from services.agent.core.policy.maps import PolicyMaps
 
 OPEN, RED_ONLY, CLOSED_ON_BOTH_SIDES, CROSSED, RULED_OUT = 81, 82, 90, 91, 80
 PORTS: Final = (OPEN, RED_ONLY, CLOSED_ON_BOTH_SIDES, CROSSED, RULED_OUT)

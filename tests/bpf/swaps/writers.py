@@ -3,9 +3,9 @@
 from collections.abc import Callable, Sequence
 
 from cilia.contracts.ids import Identity
-from cilia.datapath.rcu import synchronize_rcu
-from services.agent.security.policy.cleanup import split_at_grace_periods
-from services.agent.security.policy.instructions import (
+from cilia.kernel.datapath.rcu import synchronize_rcu
+from services.agent.core.policy.cleanup import split_at_grace_periods
+from services.agent.core.policy.instructions import (
     UNREALISED,
     DeleteEntries,
     Instruction,
@@ -15,8 +15,8 @@ from services.agent.security.policy.instructions import (
     Version,
     shapes_of,
 )
-from services.agent.security.policy.maps import PolicyMaps
-from services.agent.security.policy.plan import SlotChange, plan
+from services.agent.core.policy.maps import PolicyMaps
+from services.agent.core.policy.plan import SlotChange, plan
 from tests.bpf.swaps.arena import States
 
 Writer = Callable[[PolicyMaps, dict[int, RealisedPolicy], States], None]

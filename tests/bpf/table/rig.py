@@ -12,9 +12,9 @@ from cilia.abi.codec import MapLayout
 from cilia.abi.enums import TableLimit
 from cilia.abi.kinds import INDEX
 from cilia.abi.structs import CT_ENTRY, TABLE_HEADER, TABLE_LINE, CtEntry, TableHeader
-from cilia.datapath.maps import Map
-from cilia.datapath.objects import LoadedObject, LoadOptions, load
-from cilia.datapath.raw_map import RawMap
+from cilia.kernel.datapath.maps import Map
+from cilia.kernel.datapath.objects import LoadedObject, LoadOptions, load
+from cilia.kernel.datapath.raw_map import RawMap
 
 REPLACES, EVICTS = 1, 2
 BLANK: Final = CtEntry.unpack(bytes(CT_ENTRY.size))

@@ -10,8 +10,8 @@ from pathlib import Path
 from random import Random
 
 from cilia.abi.structs import CtEntry
-from cilia.datapath.errors import MapFull
-from cilia.datapath.raw_map import RawMap
+from cilia.kernel.datapath.errors import MapFull
+from cilia.kernel.datapath.raw_map import RawMap
 from tests.bpf.table.rig import BLANK, Flows, flows
 
 LASTING, KEYS = 4, 48

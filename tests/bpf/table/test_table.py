@@ -10,7 +10,7 @@ from random import Random
 import pytest
 
 from cilia.abi.enums import TableLimit
-from cilia.datapath.errors import MapError, MapFull, MapMismatch
+from cilia.kernel.datapath.errors import MapError, MapFull, MapMismatch
 from tests.bpf.table.rig import EVICTS, REPLACES, WORD, flows
 
 pytestmark = pytest.mark.usefixtures("one_cpu")

@@ -4,7 +4,7 @@ import shutil
 
 import pytest
 
-from cilia.netlink.generic import kernel_has_wireguard
+from cilia.runtime.netlink.generic import kernel_has_wireguard
 from laboratory.datapath.wireguard import linked_hosts
 
 

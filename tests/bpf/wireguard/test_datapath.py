@@ -14,15 +14,15 @@ import pytest
 from cilia.abi.enums import DropReason, Hook
 from cilia.contracts.encryption import DEFAULT_PORT, DEVICES, Phase, Plan, Rotation, Step
 from cilia.contracts.tables import Node
-from cilia.datapath.links import AttachType
-from cilia.netlink.rtnetlink import RtNetlink
+from cilia.kernel.datapath.links import AttachType
+from cilia.runtime.netlink.rtnetlink import RtNetlink
 from laboratory.datapath.rig import EGRESS, GATEWAY, INGRESS, NODE, OTHER_NODE, A
 from laboratory.datapath.wireguard import count_packets, make_driver
 from laboratory.wait import block_until
-from services.agent.security.encryption.desired import Members
-from services.agent.security.encryption.devices import WireguardDevices
-from services.agent.security.encryption.routing import read_routing, remove_routing, tunnel_routing, write_routing
-from services.agent.teardown import remove_encryption
+from services.agent.features.encryption.desired import Members
+from services.agent.features.encryption.devices import WireguardDevices
+from services.agent.features.encryption.routing import read_routing, remove_routing, tunnel_routing, write_routing
+from services.agent.programs.teardown import remove_encryption
 from tests.bpf.datapath.test_traffic import FAR, FAR_GATEWAY, attach, exchanged, plug, wired
 
 STRICT = {"wireguard_port": DEFAULT_PORT, "encrypts": 1, "is_strict": 1}

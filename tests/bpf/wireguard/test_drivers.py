@@ -12,13 +12,13 @@ from pathlib import Path
 
 import pytest
 
-from cilia.netlink.requests import set_up
-from cilia.netlink.rtnetlink import RtNetlink
+from cilia.runtime.netlink.requests import set_up
+from cilia.runtime.netlink.rtnetlink import RtNetlink
 from laboratory.datapath.wireguard import count_packets
 from laboratory.wait import block_until
-from services.agent.security.wireguard import kernel
-from services.agent.security.wireguard.driver import Peer
-from services.agent.security.wireguard.userspace import UserspaceDriver
+from services.agent.features.wireguard import kernel
+from services.agent.features.wireguard.driver import Peer
+from services.agent.features.wireguard.userspace import UserspaceDriver
 
 DEVICE, PORT = "cilia_wg0", 51871
 only_userspace = pytest.mark.parametrize("program", ["userspace"], indirect=True)
@@ -155,7 +155,7 @@ def test_wireguard_daemon_outlives_its_parent_until_device_is_deleted(hosts):
     host = hosts[0]
     script = f"""
 import os, pathlib
-from services.agent.security.wireguard.userspace import UserspaceDriver
+from services.agent.features.wireguard.userspace import UserspaceDriver
 UserspaceDriver("{shutil.which("wireguard-go")}", pathlib.Path("{host.directory}")).create("{DEVICE}")
 os.killpg(0, 9)
 """

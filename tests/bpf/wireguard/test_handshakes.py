@@ -9,8 +9,8 @@ import pytest
 from cilia.contracts.encryption import DEVICES, Phase, Plan, Step
 from cilia.contracts.tables import Node, WireguardKey
 from laboratory.wait import block_until
-from services.agent.security.encryption.desired import Members
-from services.agent.security.encryption.devices import WireguardDevices
+from services.agent.features.encryption.desired import Members
+from services.agent.features.encryption.devices import WireguardDevices
 
 PLAN, RELAY_PORT, MTU_BYTES = Plan(step=Step(Phase.STRICT)), 4000, 1420
 

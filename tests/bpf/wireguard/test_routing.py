@@ -4,9 +4,9 @@ import socket
 
 import pytest
 
-from cilia.netlink.rtnetlink import RtNetlink
+from cilia.runtime.netlink.rtnetlink import RtNetlink
 from laboratory.datapath.wireguard import linked_hosts
-from services.agent.security.encryption.routing import node_routing, read_routing, remove_routing, write_routing
+from services.agent.features.encryption.routing import node_routing, read_routing, remove_routing, write_routing
 
 OWN, OTHER = ("198.18.0.1", "fd18::1"), ("198.18.0.2", "fd18::2")
 CLEAR_MTU, TUNNEL_MTU = 1500, 1440

@@ -8,6 +8,7 @@ from typing import Any
 import msgspec
 
 from cilia.bus import Bus
+from cilia.bus.rpc.calls import serve
 from cilia.contracts.identity_service import Published, PublishEndpoint, WithdrawEndpoint
 from cilia.contracts.ids import EndpointId, Identity, Incarnation, NodeName, Revision
 from cilia.contracts.ipam import Granted, GrowBlocks, Heartbeat, Registered, RegisterNode, TellAddresses
@@ -26,8 +27,7 @@ from cilia.contracts.tables import (
     PolicyKey,
     SubjectKey,
 )
-from cilia.errors import Refused
-from cilia.rpc.calls import serve
+from cilia.runtime.errors import Refused
 from cilia.table.publisher import TablePublisher
 
 ALLOW_ALL: Mapping[PolicyKey, PolicyEntry] = {

@@ -18,7 +18,7 @@ import msgspec
 from cilia.bus import BusConfig, connect_bus
 from cilia.contracts.flow_events import FlowFilter, FlowKind, ObserveFlows
 from cilia.flows.observation import announce_filters, decode_batch
-from cilia.net.netns import inside
+from cilia.runtime.net.netns import inside
 from laboratory.programs.forked import Forked, fork
 from laboratory.programs.servers import Server, start_nats
 from laboratory.wait import wait_until, wait_while

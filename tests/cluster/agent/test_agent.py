@@ -16,10 +16,10 @@ from cilia.abi.structs import PolicyEntry as EntryValue
 from cilia.contracts.ids import Identity, NodeName
 from cilia.contracts.realisation import Acknowledgement
 from cilia.contracts.tables import PolicyEntry, PolicyKey
-from cilia.datapath.descriptor import get_pinned
-from cilia.datapath.maps import Map
-from cilia.netlink.tc import TrafficControl
-from services.agent.config import Config
+from cilia.kernel.datapath.descriptor import get_pinned
+from cilia.kernel.datapath.maps import Map
+from cilia.runtime.netlink.tc import TrafficControl
+from services.agent.base.config import Config
 from tests.cluster.agent.fake_control_plane import ALLOW_ALL
 from tests.cluster.agent.node import Node, monitor, until
 

@@ -16,10 +16,10 @@ from cilia.abi.enums import GatewayFamily
 from cilia.abi.structs import IpcacheEntry, IpcacheKey
 from cilia.bus import BusConfig, connect_bus
 from cilia.contracts.drift import ForeignChange
-from cilia.datapath.array_memory import ArrayMemory
-from cilia.datapath.descriptor import get_pinned
-from cilia.datapath.map_info import open_map_info
-from cilia.datapath.maps import Map
+from cilia.kernel.datapath.array_memory import ArrayMemory
+from cilia.kernel.datapath.descriptor import get_pinned
+from cilia.kernel.datapath.map_info import open_map_info
+from cilia.kernel.datapath.maps import Map
 from laboratory.wait import wait_until
 from services.agent.base.address import ip_to_int, pack_ip
 from tests.cluster.agent.fake_control_plane import ALLOW_ALL

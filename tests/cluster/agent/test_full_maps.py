@@ -3,7 +3,7 @@
 import pytest
 
 from laboratory.wait import wait_until
-from services.agent.monitoring.node_health.link import HEALTH_DEVICE
+from services.agent.features.node_health.link import HEALTH_DEVICE
 from tests.cluster.agent.node import Node, until
 from tests.cluster.agent.test_agent import answered, devices, ping
 

@@ -9,10 +9,10 @@ import pytest
 
 from cilia.contracts.ids import Identity
 from cilia.contracts.tables import PolicyEntry, PolicyKey
-from cilia.datapath.objects import OBJECTS_DIR, LoadedObject, LoadOptions, load
-from services.agent.security.policy.instructions import UNREALISED, AwaitGracePeriod, RealisedPolicy
-from services.agent.security.policy.maps import PolicyMaps
-from services.agent.security.policy.plan import SlotChange, plan
+from cilia.kernel.datapath.objects import OBJECTS_DIR, LoadedObject, LoadOptions, load
+from services.agent.core.policy.instructions import UNREALISED, AwaitGracePeriod, RealisedPolicy
+from services.agent.core.policy.maps import PolicyMaps
+from services.agent.core.policy.plan import SlotChange, plan
 
 pytestmark = pytest.mark.cluster
 

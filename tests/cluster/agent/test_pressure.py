@@ -11,7 +11,7 @@ import pytest
 from cilia.contracts.ids import Identity
 from cilia.contracts.tables import PolicyEntry, PolicyKey
 from laboratory.wait import wait_until
-from services.agent.monitoring.metrics.pressure import LAYOUTS
+from services.agent.base.metrics.pressure import LAYOUTS
 from tests.cluster.agent.node import Node
 
 pytestmark = pytest.mark.cluster

@@ -10,7 +10,7 @@ import pytest
 
 from laboratory.command_line import cilia
 from laboratory.wait import wait_until
-from services.agent.monitoring.node_health.link import HEALTH_DEVICE
+from services.agent.features.node_health.link import HEALTH_DEVICE
 from tests.cluster.agent.node import Node, command
 from tests.cluster.agent.test_agent import devices
 from tests.cluster.agent.test_routes import A, publish, routes, row
@@ -23,7 +23,11 @@ def tear_down(node: Node) -> "subprocess.CompletedProcess[str]":
     flags = ["--node", "node1", "--cluster", "test", "--ipv4", "192.0.2.1", "--socket", str(node.socket)]
     flags += ["--pin-directory", str(node.pins), "--state-directory", str(node.directory / "state")]
     return subprocess.run(
-        [sys.executable, "-m", "services.agent.teardown", *flags], cwd=ROOT, capture_output=True, text=True, check=False
+        [sys.executable, "-m", "services.agent.programs.teardown", *flags],
+        cwd=ROOT,
+        capture_output=True,
+        text=True,
+        check=False,
     )
 
 

@@ -6,7 +6,7 @@ from pathlib import Path
 import pytest
 
 from cilia.abi.maps import CT4
-from cilia.datapath.table import Table
+from cilia.kernel.datapath.table import Table
 from tests.bpf.datapath.variant import SWAPPED_COUNTERS, compile_variant
 from tests.cluster.agent.node import Node, monitor
 from tests.cluster.agent.test_agent import answered, ping

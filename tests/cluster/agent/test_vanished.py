@@ -4,10 +4,10 @@ import subprocess
 
 import pytest
 
+from cilia.cli.localcluster.cluster import LocalCluster
+from cilia.cli.localcluster.namespaces import delete_namespace
 from cilia.contracts.agent import LocalEndpoint, LocalEndpoints
 from cilia.contracts.messages import Empty
-from cilia.localcluster.cluster import LocalCluster
-from cilia.localcluster.namespaces import delete_namespace
 from laboratory.traffic.attempts import reaches_tcp
 from laboratory.traffic.echo_servers import echoing
 from laboratory.wait import wait_until

@@ -10,11 +10,11 @@ from contextlib import contextmanager, suppress
 
 import pytest
 
-from cilia.localcluster.layout import netns_path
-from cilia.localcluster.namespaces import create_namespace, delete_namespace
-from cilia.net.netns import inside
-from cilia.netlink.tc import TcBlocks
-from services.agent.pods.endpoint.veth import PodLink, PodLinks
+from cilia.cli.localcluster.layout import netns_path
+from cilia.cli.localcluster.namespaces import create_namespace, delete_namespace
+from cilia.runtime.net.netns import inside
+from cilia.runtime.netlink.tc import TcBlocks
+from services.agent.core.endpoint.veth import PodLink, PodLinks
 
 pytestmark = pytest.mark.cluster
 

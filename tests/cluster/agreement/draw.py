@@ -2,7 +2,7 @@
 
 import json
 
-from cilia.policy.language.enforcement import AUDIT, Enforcement
+from cilia.model.policy.language.enforcement import AUDIT, Enforcement
 from laboratory.balancing.manifests import service
 
 HTTP, TLS, DNS = 8080, 8443, 53

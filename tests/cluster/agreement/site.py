@@ -12,7 +12,7 @@ import dns.exception
 import dns.message
 import dns.query
 
-from cilia.localcluster.namespaces import ip
+from cilia.cli.localcluster.namespaces import ip
 from laboratory.balancing.control import Services
 from laboratory.balancing.manifests import PUBLIC_NETWORKS, address_pool
 from laboratory.certificates import secret_manifest, self_signed

@@ -7,7 +7,7 @@ from scapy.layers.inet import IP, UDP
 from scapy.layers.inet6 import IPv6
 from scapy.packet import Packet, Raw
 
-from cilia.localcluster.machine import Machine
+from cilia.cli.localcluster.machine import Machine
 
 PORT = 7000
 HONEST, FORGED = b"honest", b"forged"

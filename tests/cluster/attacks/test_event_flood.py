@@ -12,8 +12,8 @@ from contextlib import closing, contextmanager
 
 import pytest
 
-from cilia.localcluster.cluster import LocalCluster
-from cilia.localcluster.pod import Pod
+from cilia.cli.localcluster.cluster import LocalCluster
+from cilia.cli.localcluster.pod import Pod
 from laboratory.policies import Policies
 from laboratory.pool import Configuration
 from laboratory.traffic.flood import flooding
@@ -38,7 +38,7 @@ CLUSTER_CONFIG = Configuration(nodes=1)
 @contextmanager
 def monitor(cluster: LocalCluster, *words: str) -> Iterator["subprocess.Popen[str]"]:
     """Listen to flows for the block; the caller reads what was said."""
-    command = [sys.executable, "-m", "cilia.commands.cli", "--cluster", cluster.layout.name, "monitor", *words]
+    command = [sys.executable, "-m", "cilia.cli.commands.cli", "--cluster", cluster.layout.name, "monitor", *words]
     with subprocess.Popen(command, stdout=subprocess.PIPE, stderr=subprocess.PIPE, text=True) as process:
         assert process.stderr is not None
         assert "listening" in process.stderr.readline()

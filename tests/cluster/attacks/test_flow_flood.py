@@ -10,8 +10,8 @@ from socket import SOCK_STREAM, socket
 
 import pytest
 
-from cilia.localcluster.cluster import LocalCluster
-from cilia.localcluster.machine import Machine
+from cilia.cli.localcluster.cluster import LocalCluster
+from cilia.cli.localcluster.machine import Machine
 from laboratory.policies import Policies
 from laboratory.pool import Configuration
 from laboratory.traffic.echo_servers import echoing

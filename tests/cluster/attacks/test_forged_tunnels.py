@@ -6,8 +6,8 @@ from collections.abc import Iterator
 
 import pytest
 
-from cilia.localcluster.cluster import LocalCluster
-from cilia.localcluster.pod import Pod
+from cilia.cli.localcluster.cluster import LocalCluster
+from cilia.cli.localcluster.pod import Pod
 from laboratory.faults.untrusted_host import UntrustedHost, stranger_on
 from laboratory.policies import Policies
 from laboratory.pool import Configuration

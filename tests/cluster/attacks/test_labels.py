@@ -4,11 +4,11 @@ from collections.abc import Iterator
 
 import pytest
 
+from cilia.cli.localcluster.cluster import LocalCluster
+from cilia.cli.localcluster.namespaces import create_namespace, delete_namespace
 from cilia.contracts.agent import CreateEndpoint, EndpointReference, LocalEndpoint, LocalEndpoints, RelabelEndpoint
 from cilia.contracts.messages import Empty
-from cilia.errors import Refused
-from cilia.localcluster.cluster import LocalCluster
-from cilia.localcluster.namespaces import create_namespace, delete_namespace
+from cilia.runtime.errors import Refused
 from laboratory.policies import Policies
 from laboratory.traffic.attempts import reaches_tcp
 from laboratory.traffic.echo_servers import echoing

@@ -12,21 +12,21 @@ from contextlib import ExitStack, closing, contextmanager, suppress
 import pytest
 
 from cilia.abi import maps
-from cilia.datapath.descriptor import get_pinned
-from cilia.datapath.maps import Map
-from cilia.localcluster.cluster import LocalCluster
-from cilia.localcluster.layout import netns_path
-from cilia.localcluster.machine import Machine
-from cilia.localcluster.pod import Pod
-from cilia.net.netns import inside
-from cilia.reach.timeouts import sliced_timeout
+from cilia.cli.localcluster.cluster import LocalCluster
+from cilia.cli.localcluster.layout import netns_path
+from cilia.cli.localcluster.machine import Machine
+from cilia.cli.localcluster.pod import Pod
+from cilia.kernel.datapath.descriptor import get_pinned
+from cilia.kernel.datapath.maps import Map
+from cilia.kernel.reach.timeouts import sliced_timeout
+from cilia.runtime.net.netns import inside
 from laboratory.pool import Configuration
 from laboratory.traffic.echo_servers import echoing
 from laboratory.traffic.flood import flooding
 from laboratory.wait import wait_until
 from services.agent.base.address import ip_to_int as address_number
 from services.agent.base.address import pack_ip
-from services.agent.datapath.loader.nat_ports import LOCAL_PORTS, masquerade_ports
+from services.agent.base.datapath.loader.nat_ports import LOCAL_PORTS, masquerade_ports
 
 pytestmark = [pytest.mark.cluster, pytest.mark.timeout(600)]
 ALTERS_CLUSTER = True

@@ -6,7 +6,7 @@ from contextlib import closing
 import pytest
 from scapy.layers.inet6 import ICMPv6ND_NA, IPv6
 
-from cilia.localcluster.cluster import LocalCluster
+from cilia.cli.localcluster.cluster import LocalCluster
 from laboratory.policies import Policies
 from laboratory.pool import Configuration
 from laboratory.traffic.attempts import reaches_udp

@@ -10,10 +10,10 @@ import pytest
 from scapy.layers.inet import IP, TCP, UDP
 from scapy.packet import Raw
 
-from cilia.localcluster.cluster import LocalCluster
-from cilia.localcluster.layout import netns_path
-from cilia.localcluster.offloads import Offload, set_offload
-from cilia.net.netns import inside
+from cilia.cli.localcluster.cluster import LocalCluster
+from cilia.cli.localcluster.layout import netns_path
+from cilia.cli.localcluster.offloads import Offload, set_offload
+from cilia.runtime.net.netns import inside
 from laboratory.policies import Policies
 from laboratory.pool import Configuration
 from laboratory.traffic.raw_frames import sending_frames

@@ -8,10 +8,10 @@ from contextlib import contextmanager
 
 import pytest
 
-from cilia.localcluster.cluster import LocalCluster
-from cilia.localcluster.machine import Machine
-from cilia.localcluster.namespaces import ip
-from cilia.localcluster.pod import Pod
+from cilia.cli.localcluster.cluster import LocalCluster
+from cilia.cli.localcluster.machine import Machine
+from cilia.cli.localcluster.namespaces import ip
+from cilia.cli.localcluster.pod import Pod
 from laboratory.policies import Policies
 from laboratory.pool import Configuration
 from laboratory.traffic.attempts import reaches_tcp

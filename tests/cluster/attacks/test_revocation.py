@@ -11,9 +11,9 @@ from contextlib import asynccontextmanager, suppress
 
 import pytest
 
-from cilia.localcluster.cluster import LocalCluster
-from cilia.localcluster.machine import Machine
-from cilia.localcluster.pod import Pod
+from cilia.cli.localcluster.cluster import LocalCluster
+from cilia.cli.localcluster.machine import Machine
+from cilia.cli.localcluster.pod import Pod
 from laboratory.policies import Policies
 from laboratory.pool import Configuration, in_both_modes
 from laboratory.wait import wait_until

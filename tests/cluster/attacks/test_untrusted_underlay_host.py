@@ -4,7 +4,7 @@ import socket
 
 import pytest
 
-from cilia.localcluster.cluster import LocalCluster
+from cilia.cli.localcluster.cluster import LocalCluster
 from laboratory.faults.untrusted_host import stranger_on
 from laboratory.policies import Policies
 from laboratory.pool import Configuration, in_both_modes

@@ -9,9 +9,9 @@ from collections.abc import Sequence
 from contextlib import ExitStack, closing, suppress
 from random import Random
 
+from cilia.cli.localcluster.pod import Pod
 from cilia.contracts.messages import ProblemCode
-from cilia.errors import Refused, Unavailable
-from cilia.localcluster.pod import Pod
+from cilia.runtime.errors import Refused, Unavailable
 from laboratory.balancing.clients import ClientPath, Flow, distinct_flow, reset_on_close
 from laboratory.balancing.control import Services
 from laboratory.balancing.load import Load

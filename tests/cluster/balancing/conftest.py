@@ -8,7 +8,7 @@ from contextlib import closing
 
 import pytest
 
-from cilia.localcluster.cluster import LocalCluster
+from cilia.cli.localcluster.cluster import LocalCluster
 from laboratory.balancing.site import Site
 from laboratory.policies import Policies
 from laboratory.pool import clear

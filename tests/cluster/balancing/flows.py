@@ -6,10 +6,10 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, closing, contextmanager, suppress
 from itertools import product
 
-from cilia.localcluster.layout import netns_path
-from cilia.localcluster.machine import Machine
-from cilia.net.netns import inside
-from cilia.reach.echo import BUFFER_BYTES, SO_RCVBUFFORCE
+from cilia.cli.localcluster.layout import netns_path
+from cilia.cli.localcluster.machine import Machine
+from cilia.kernel.reach.echo import BUFFER_BYTES, SO_RCVBUFFORCE
+from cilia.runtime.net.netns import inside
 from laboratory.balancing.clients import (
     ANSWER_SECONDS,
     DISTINCT_PORTS,

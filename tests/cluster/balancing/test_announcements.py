@@ -11,7 +11,7 @@ from laboratory.balancing.segment import Segment
 from laboratory.balancing.site import Site
 from laboratory.partitions import partition
 from laboratory.wait import block_until
-from services.agent.lb.l2.election import REPEAT_SECONDS
+from services.agent.features.l2.election import REPEAT_SECONDS
 
 pytestmark = pytest.mark.cluster
 
@@ -19,7 +19,7 @@ pytestmark = pytest.mark.cluster
 def test_exactly_one_node_answers_arp_for_service_ip_across_failovers(site: Site) -> None:
     """Exactly one node answers for the address, and each new holder announces it.
 
-    tests/unit/agent/lb/l2/test_election.py covers a minute without the bus.
+    tests/unit/agent/features/l2/test_election.py covers a minute without the bus.
     """
     segment = Segment(site)
     ipv4, ipv6 = "203.0.113.7", "2001:db8:80::7"  # one group, so one holder

@@ -7,12 +7,12 @@ import pytest
 
 from cilia.contracts.agent_events import AgentEventKind, AgentEvents, RecallEvents
 from cilia.contracts.services import BACKENDS, BackendState
-from cilia.reach.sockets import listen
+from cilia.kernel.reach.sockets import listen
 from laboratory.balancing.clients import Flow, Target, ask
 from laboratory.balancing.site import Site
 from laboratory.policies import Policies
 from laboratory.wait import block_until
-from services.agent.lb.balancer.frontends import Kind
+from services.agent.core.balancer.frontends import Kind
 
 pytestmark = pytest.mark.cluster
 CHECKED = {"service.cilia.io/health-check": "tcp", "service.cilia.io/health-check-interval": "100ms"}

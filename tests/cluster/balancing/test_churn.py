@@ -5,8 +5,8 @@ from contextlib import closing, contextmanager
 
 import pytest
 
+from cilia.cli.localcluster.cluster import LocalCluster
 from cilia.contracts.services import BACKENDS, SERVICES, BackendState
-from cilia.localcluster.cluster import LocalCluster
 from laboratory.balancing.clients import REFUSED, outcome
 from laboratory.balancing.load import repeating, under_load
 from laboratory.balancing.manifests import endpoint_slices

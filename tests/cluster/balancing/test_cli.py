@@ -8,7 +8,7 @@ from laboratory.balancing.control import text_of
 from laboratory.balancing.manifests import address_pool, service
 from laboratory.balancing.site import Site
 from laboratory.policies import Policies
-from tests.unit.commands.results import check_result
+from tests.unit.cli.commands.results import check_result
 
 
 def cilia(site: Site, line: str, text: str = "") -> Any:

@@ -8,13 +8,13 @@ from ipaddress import ip_address
 
 import pytest
 
-from cilia.localcluster import external_host
-from cilia.localcluster.namespaces import ip
+from cilia.cli.localcluster import external_host
+from cilia.cli.localcluster.namespaces import ip
 from laboratory.balancing.clients import SILENCE_SECONDS, SILENT, Flow, Target, ask, outcome
 from laboratory.balancing.manifests import TARGET_PORT
 from laboratory.balancing.site import Site
 from laboratory.policies import Policies
-from services.agent.lb.balancer.frontends import Kind
+from services.agent.core.balancer.frontends import Kind
 from tests.cluster.balancing.flows import frames_of
 
 IP_MTU_DISCOVER, IP_MTU, IPV6_MTU = 10, 14, 24

@@ -8,13 +8,13 @@ from typing import Any
 
 import pytest
 
-from cilia.localcluster.mesh import routing_of
+from cilia.cli.localcluster.mesh import routing_of
 from laboratory.balancing.clients import Flow, Target, ask
 from laboratory.balancing.manifests import TARGET_PORT
 from laboratory.balancing.site import Site
 from laboratory.policies import Policies
 from laboratory.wait import block_until
-from services.agent.lb.balancer.frontends import Kind
+from services.agent.core.balancer.frontends import Kind
 
 CLOSED = """
 apiVersion: networking.k8s.io/v1

@@ -7,9 +7,9 @@ from pathlib import Path
 import pytest
 
 from cilia.abi import maps
-from cilia.datapath.descriptor import get_pinned
-from cilia.datapath.maps import Map
-from cilia.errors import Refused
+from cilia.kernel.datapath.descriptor import get_pinned
+from cilia.kernel.datapath.maps import Map
+from cilia.runtime.errors import Refused
 from laboratory.balancing.site import Site
 from laboratory.faults.etcd_backups import restore_snapshot, save_snapshot
 from tests.cluster.balancing.flows import expect, open_flows

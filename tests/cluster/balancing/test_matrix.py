@@ -11,10 +11,10 @@ import pytest
 
 from cilia.abi import maps
 from cilia.abi.enums import Hook, Outcome
+from cilia.cli.localcluster.machine import Machine
+from cilia.cli.localcluster.namespaces import ip
 from cilia.contracts.services import Service
-from cilia.datapath.per_cpu_map import PerCpuMap
-from cilia.localcluster.machine import Machine
-from cilia.localcluster.namespaces import ip
+from cilia.kernel.datapath.per_cpu_map import PerCpuMap
 from laboratory.balancing.clients import (
     DISTINCT_PORTS,
     SILENCE_SECONDS,
@@ -29,7 +29,7 @@ from laboratory.balancing.clients import (
 from laboratory.balancing.manifests import EXTERNAL_IPS, TARGET_PORT
 from laboratory.balancing.site import Site
 from laboratory.pool import Configuration
-from services.agent.lb.balancer.frontends import Kind
+from services.agent.core.balancer.frontends import Kind
 from tests.cluster.balancing.flows import frames_of, ways_of
 
 pytestmark = pytest.mark.cluster

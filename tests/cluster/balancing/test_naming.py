@@ -7,8 +7,8 @@ from laboratory.balancing.clients import SILENT, Target, ask, outcome
 from laboratory.balancing.site import Site
 from laboratory.policies import Policies
 from laboratory.wait import wait_until
-from services.agent.lb.balancer.frontends import Kind
-from tests.unit.policy.services import ANYBODY, by_name, of_clients
+from services.agent.core.balancer.frontends import Kind
+from tests.unit.model.policy.services import ANYBODY, by_name, of_clients
 
 
 def fate(site: Site, target: Target) -> str:

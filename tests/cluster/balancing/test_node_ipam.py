@@ -11,7 +11,7 @@ from laboratory.bgp.manifests import l2_policy
 from laboratory.policies import Policies
 from laboratory.pool import Configuration
 from laboratory.wait import block_until
-from services.agent.lb.balancer.frontends import Kind
+from services.agent.core.balancer.frontends import Kind
 
 pytestmark = pytest.mark.cluster
 CLUSTER_CONFIG = Configuration(nodes=2, external_host=True, loadbalancer_settings=(("node-ipam", "enabled"),))

@@ -14,7 +14,7 @@ from laboratory.balancing.clients import REFUSED, Flow, ask, outcome
 from laboratory.balancing.manifests import TARGET_PORT, endpoint_slices
 from laboratory.balancing.site import Site
 from laboratory.policies import Policies
-from services.agent.lb.balancer.frontends import Kind
+from services.agent.core.balancer.frontends import Kind
 from tests.cluster.balancing.flows import frames_of, open_flows, ways_of
 
 pytestmark = pytest.mark.cluster

@@ -15,7 +15,7 @@ from laboratory.balancing.manifests import TARGET_PORT, service
 from laboratory.balancing.site import Site
 from laboratory.policies import Policies
 from laboratory.wait import block_until
-from services.agent.lb.balancer.frontends import Kind
+from services.agent.core.balancer.frontends import Kind
 
 AGENT = "agent/node1"
 DENY_ALL = """

@@ -11,7 +11,7 @@ from laboratory.balancing.manifests import EXTERNAL_IPS, endpoint_slices
 from laboratory.balancing.site import Site
 from laboratory.policies import Policies
 from laboratory.wait import block_until
-from services.agent.lb.balancer.frontends import Kind
+from services.agent.core.balancer.frontends import Kind
 from tests.cluster.balancing.churn import TERMINATING
 from tests.cluster.balancing.flows import expect, frames_of, open_flows, ways_of
 

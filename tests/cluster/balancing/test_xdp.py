@@ -6,15 +6,15 @@ from contextlib import closing
 
 import pytest
 
-from cilia.localcluster.layout import netns_path
-from cilia.localcluster.offloads import Offload, set_offload
-from cilia.net.netns import inside
+from cilia.cli.localcluster.layout import netns_path
+from cilia.cli.localcluster.offloads import Offload, set_offload
+from cilia.runtime.net.netns import inside
 from laboratory.balancing.clients import Flow, ask
 from laboratory.balancing.site import Site
 from laboratory.command_line import cilia
 from laboratory.pool import Configuration
 from laboratory.wait import block_until
-from services.agent.lb.balancer.frontends import Kind
+from services.agent.core.balancer.frontends import Kind
 from tests.cluster.balancing.flows import frames_of
 from tests.cluster.balancing.test_matrix import forwarded_by_xdp
 

@@ -6,7 +6,7 @@ from contextlib import closing
 
 import pytest
 
-from cilia.localcluster.namespaces import ip
+from cilia.cli.localcluster.namespaces import ip
 from laboratory.balancing.manifests import PUBLIC_NETWORKS
 from laboratory.balancing.site import Site
 from laboratory.bgp.fabric import Fabric

@@ -6,8 +6,8 @@ from contextlib import closing
 
 import pytest
 
-from cilia.localcluster.layout import HUB_ADDRESS
-from cilia.localcluster.namespaces import ip
+from cilia.cli.localcluster.layout import HUB_ADDRESS
+from cilia.cli.localcluster.namespaces import ip
 from laboratory.balancing.clients import SILENCE_SECONDS, SILENT, ask, outcome
 from laboratory.balancing.manifests import PORT, service
 from laboratory.balancing.site import Site
@@ -17,7 +17,7 @@ from laboratory.bgp.router import ROUTER_ASN
 from laboratory.policies import Policies
 from laboratory.pool import Configuration
 from laboratory.wait import block_until
-from services.agent.lb.balancer.frontends import Kind
+from services.agent.core.balancer.frontends import Kind
 
 pytestmark = pytest.mark.cluster
 ALTERS_CLUSTER = True

@@ -8,8 +8,8 @@ from ipaddress import ip_network
 
 import pytest
 
+from cilia.cli.localcluster import processes
 from cilia.contracts.services import SERVICES
-from cilia.localcluster import processes
 from laboratory.balancing.clients import Target, ask
 from laboratory.balancing.manifests import TARGET_PORT, address_pool, service
 from laboratory.balancing.segment import Segment

@@ -2,7 +2,7 @@
 
 import pytest
 
-from cilia.localcluster import processes
+from cilia.cli.localcluster import processes
 from laboratory.balancing.manifests import service
 from laboratory.bgp.manifests import ALL_SERVICES, POD_NETWORKS
 from laboratory.wait import block_until

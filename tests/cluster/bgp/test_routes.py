@@ -5,11 +5,11 @@ from contextlib import ExitStack, closing
 
 import pytest
 
-from cilia.bird.config import KERNEL_TABLE
+from cilia.cli.localcluster.namespaces import ip
 from cilia.contracts.ipam import IPAM_CORDON, CordonNode
 from cilia.contracts.services import BackendState
 from cilia.contracts.tables import NODES as NODE_TABLE
-from cilia.localcluster.namespaces import ip
+from cilia.kernel.bird.config import KERNEL_TABLE
 from laboratory.balancing.clients import SILENT, ClientPath, Target, ask, distinct_flow, outcome
 from laboratory.balancing.manifests import EXTERNAL_IPS, PORT, TARGET_PORT
 from laboratory.bgp.manifests import ALL_SERVICES, POD_NETWORKS, advertisement

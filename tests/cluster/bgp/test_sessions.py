@@ -6,7 +6,7 @@ from contextlib import closing
 
 import pytest
 
-from cilia.localcluster import external_host, processes
+from cilia.cli.localcluster import external_host, processes
 from laboratory.bgp.manifests import (
     ALL_SERVICES,
     NODE_ASN,

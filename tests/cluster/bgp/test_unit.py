@@ -4,13 +4,13 @@ import os
 
 import pytest
 
-from cilia.bird.speaker import DEFAULT_DIRECTORY
-from cilia.localcluster import processes
-from cilia.localcluster.layout import netns_path
-from cilia.net.netns import inside
+from cilia.cli.localcluster import processes
+from cilia.cli.localcluster.layout import netns_path
+from cilia.kernel.bird.speaker import DEFAULT_DIRECTORY
+from cilia.runtime.net.netns import inside
 from laboratory.programs.systemd import boot
 from laboratory.wait import block_until
-from services.agent.lb.bgp.speaker import remove_bgp
+from services.agent.features.bgp.speaker import remove_bgp
 from tests.cluster.bgp.network import NODES
 
 pytestmark = pytest.mark.cluster

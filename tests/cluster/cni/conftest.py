@@ -4,8 +4,8 @@ from collections.abc import Callable, Iterator
 
 import pytest
 
-from cilia.localcluster.cluster import LocalCluster
-from cilia.localcluster.namespaces import create_namespace, delete_namespace
+from cilia.cli.localcluster.cluster import LocalCluster
+from cilia.cli.localcluster.namespaces import create_namespace, delete_namespace
 from laboratory.runtimes.plugin import Plugin, cilia_cni
 from laboratory.wait import block_until
 from tests.cluster.cni.node import endpoints

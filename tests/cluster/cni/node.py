@@ -2,13 +2,13 @@
 
 from typing import Final
 
+from cilia.cli.localcluster.cluster import LocalCluster
+from cilia.cli.localcluster.layout import netns_path
 from cilia.contracts.agent import AgentStatus, LocalEndpoint, LocalEndpoints, MapList
 from cilia.contracts.messages import Empty
-from cilia.localcluster.cluster import LocalCluster
-from cilia.localcluster.layout import netns_path
-from cilia.net.netns import inside
-from cilia.netlink.rtnetlink import RtNetlink
-from services.agent.datapath.netlink.queries import read_links
+from cilia.runtime.net.netns import inside
+from cilia.runtime.netlink.rtnetlink import RtNetlink
+from services.agent.base.datapath.netlink.queries import read_links
 
 COUNTED: Final = frozenset({"cilia_endpoints", "cilia_gateways"})
 Holdings = dict[str, object]

@@ -8,7 +8,7 @@ from typing import Any
 
 import pytest
 
-from cilia.localcluster.cluster import LocalCluster
+from cilia.cli.localcluster.cluster import LocalCluster
 from laboratory.runtimes.plugin import Plugin
 from tests.cluster.cni.conftest import NODE
 from tests.cluster.cni.node import holdings

@@ -12,16 +12,16 @@ from functools import partial
 
 import pytest
 
-from cilia.localcluster.cluster import LocalCluster
-from cilia.localcluster.layout import netns_path
-from cilia.localcluster.machine import Machine
-from cilia.localcluster.namespaces import delete_namespace
-from cilia.net.netns import inside
+from cilia.cli.localcluster.cluster import LocalCluster
+from cilia.cli.localcluster.layout import netns_path
+from cilia.cli.localcluster.machine import Machine
+from cilia.cli.localcluster.namespaces import delete_namespace
+from cilia.runtime.net.netns import inside
 from laboratory.runtimes.plugin import Plugin
 from laboratory.traffic.attempts import reaches_icmp
 from laboratory.traffic.bulk_transfer import transfer
 from laboratory.wait import wait_until
-from services.agent.datapath.netlink.rates import BURST_SECONDS
+from services.agent.base.datapath.netlink.rates import BURST_SECONDS
 from tests.cluster.cni.conftest import NODE
 from tests.cluster.cni.node import endpoints, holdings
 from tests.cluster.convergence import converge

@@ -6,10 +6,10 @@ from pathlib import Path
 
 import pytest
 
+from cilia.cli.localcluster.agent_client import AgentUnreachable
+from cilia.cli.localcluster.cluster import LocalCluster
 from cilia.contracts.agent import AgentStatus, LoopName
 from cilia.contracts.messages import Empty
-from cilia.localcluster.agent_client import AgentUnreachable
-from cilia.localcluster.cluster import LocalCluster
 from laboratory.runtimes.plugin import Plugin
 from laboratory.wait import wait_until
 from tests.cluster.cni.conftest import NODE

@@ -16,10 +16,10 @@ from typing import NamedTuple
 import grpc
 import pytest
 
-from cilia.localcluster.cluster import LocalCluster
-from cilia.localcluster.layout import netns_path
-from cilia.localcluster.machine import Machine
-from cilia.net.netns import inside
+from cilia.cli.localcluster.cluster import LocalCluster
+from cilia.cli.localcluster.layout import netns_path
+from cilia.cli.localcluster.machine import Machine
+from cilia.runtime.net.netns import inside
 from laboratory.policies import Policies
 from laboratory.runtimes.containerd import Containerd
 from laboratory.runtimes.image import IMAGE
@@ -29,7 +29,7 @@ from laboratory.traffic.attempts import reaches_icmp, reaches_tcp
 from laboratory.traffic.bulk_transfer import transfer
 from laboratory.traffic.echo_servers import echoing
 from laboratory.wait import block_until, wait_until
-from services.agent.datapath.netlink.rates import BURST_SECONDS
+from services.agent.base.datapath.netlink.rates import BURST_SECONDS
 from tests.cluster.cni.conftest import NODE
 from tests.cluster.cni.node import endpoints, holdings
 from tests.cluster.lookups import look_up

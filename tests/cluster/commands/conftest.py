@@ -4,8 +4,8 @@ from pathlib import Path
 
 import pytest
 
-from cilia.localcluster.cluster import LocalCluster
-from cilia.localcluster.pod import Pod
+from cilia.cli.localcluster.cluster import LocalCluster
+from cilia.cli.localcluster.pod import Pod
 from tests.cluster.commands.shell import Shell
 
 

@@ -10,13 +10,13 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
-from cilia.localcluster.cluster import LocalCluster
-from cilia.localcluster.layout import netns_path
-from cilia.localcluster.pod import Pod
+from cilia.cli.localcluster.cluster import LocalCluster
+from cilia.cli.localcluster.layout import netns_path
+from cilia.cli.localcluster.pod import Pod
 from laboratory.command_line import PROGRAM, cilia
 from laboratory.wait import block_until
-from tests.unit.commands.fake_cluster import Run
-from tests.unit.commands.results import check_result
+from tests.unit.cli.commands.fake_cluster import Run
+from tests.unit.cli.commands.results import check_result
 
 
 def isolate(app: str, **more: Any) -> str:

@@ -2,7 +2,7 @@
 
 import pytest
 
-from cilia.localcluster.pod import Pod
+from cilia.cli.localcluster.pod import Pod
 from tests.cluster.commands.shell import Shell, isolate, pings
 
 pytestmark = pytest.mark.cluster

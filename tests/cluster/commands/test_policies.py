@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from cilia.localcluster.pod import Pod
+from cilia.cli.localcluster.pod import Pod
 from tests.cluster.commands.shell import Shell, isolate, pings
 
 pytestmark = pytest.mark.cluster
@@ -65,7 +65,7 @@ def test_policy_edit_is_stored_unless_changed_concurrently(cilia: Shell, monkeyp
     cilia("apply -f -", isolate("db"))
     monkeypatch.setenv("KUBE_EDITOR", "sed -i s/ingress/egress/")
     cilia("edit cnp db -n shop")
-    other = f"{sys.executable} -m cilia.commands.cli policy audit on shop/db --cluster {cilia.cluster.layout.name}"
+    other = f"{sys.executable} -m cilia.cli.commands.cli policy audit on shop/db --cluster {cilia.cluster.layout.name}"
     monkeypatch.setenv("KUBE_EDITOR", f"{other}; sed -i 's/app: db/app: mine/'")
     kept = Path(re.findall(r"your edits are saved in (\S+)", cilia("policy edit shop/db", code=1).err)[0])
     assert "app: mine" in kept.read_text()

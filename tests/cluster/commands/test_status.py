@@ -6,8 +6,8 @@ from contextlib import ExitStack, contextmanager
 
 import pytest
 
+from cilia.cli.localcluster.cluster import LocalCluster
 from cilia.contracts.principals import SERVICES
-from cilia.localcluster.cluster import LocalCluster
 from laboratory.partitions import Way, partition
 from laboratory.pool import Configuration
 from tests.cluster.commands.shell import Shell, isolate

@@ -9,8 +9,8 @@ from contextlib import ExitStack, suppress
 from http.server import BaseHTTPRequestHandler
 from threading import Condition, Thread
 
-from cilia.localcluster.layout import netns_path
-from cilia.net.netns import inside
+from cilia.cli.localcluster.layout import netns_path
+from cilia.runtime.net.netns import inside
 from tests.cluster.differential import TIMEOUT_SECONDS
 
 POOL_SIZE = 4

@@ -5,8 +5,8 @@ import signal
 import tempfile
 from pathlib import Path
 
-from cilia.localcluster.layout import netns_path
-from cilia.net.netns import inside
+from cilia.cli.localcluster.layout import netns_path
+from cilia.runtime.net.netns import inside
 from laboratory.wait import block_until
 from tests.cluster.differential import TIMEOUT_SECONDS
 from tests.cluster.differential.pairs import TLS_PORTS, Port

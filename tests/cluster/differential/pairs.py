@@ -7,8 +7,8 @@ from dataclasses import dataclass
 from enum import IntEnum
 from pathlib import Path
 
-from cilia.localcluster.machine import Machine
-from cilia.localcluster.pod import Pod
+from cilia.cli.localcluster.machine import Machine
+from cilia.cli.localcluster.pod import Pod
 from laboratory.dns.manifests import SERVER
 from tests.cluster.differential import TIMEOUT_SECONDS
 from tests.cluster.http.web import Connection

@@ -5,7 +5,7 @@ import subprocess
 from contextlib import suppress
 from pathlib import Path
 
-from cilia.net.readiness import readable
+from cilia.runtime.net.readiness import readable
 from laboratory.wait import block_until
 from tests.cluster.differential import TIMEOUT_SECONDS
 

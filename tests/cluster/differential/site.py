@@ -11,11 +11,11 @@ from http.client import HTTPConnection
 
 import pytest
 
+from cilia.cli.localcluster.layout import netns_path
+from cilia.cli.localcluster.namespaces import ip
+from cilia.cli.localcluster.processes import AGENT_METRICS_PORT
 from cilia.contracts.services import SERVICES
-from cilia.localcluster.layout import netns_path
-from cilia.localcluster.namespaces import ip
-from cilia.localcluster.processes import AGENT_METRICS_PORT
-from cilia.net.netns import enter
+from cilia.runtime.net.netns import enter
 from laboratory.balancing.control import Services
 from laboratory.balancing.manifests import service
 from laboratory.certificates import self_signed

@@ -7,8 +7,8 @@ from contextlib import ExitStack, contextmanager
 import grpc
 from websockets.sync.client import connect
 
-from cilia.localcluster.layout import netns_path
-from cilia.net.netns import inside
+from cilia.cli.localcluster.layout import netns_path
+from cilia.runtime.net.netns import inside
 from tests.cluster.differential import TIMEOUT_SECONDS
 from tests.cluster.differential.application import listen
 from tests.cluster.differential.pairs import Port

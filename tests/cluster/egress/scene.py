@@ -6,8 +6,8 @@ from dataclasses import replace
 from ipaddress import ip_address
 from itertools import cycle
 
+from cilia.cli.localcluster.namespaces import ip
 from cilia.contracts.egress import EGRESS, AskEgress, EgressStatus
-from cilia.localcluster.namespaces import ip
 from laboratory.balancing.clients import SILENCE_SECONDS, ClientPath, Target, distinct_flow
 from laboratory.balancing.control import text_of
 from laboratory.balancing.manifests import PROTOCOLS, TARGET_PORT

@@ -4,14 +4,14 @@ from contextlib import closing
 
 import pytest
 
-from cilia.localcluster.namespaces import ip
+from cilia.cli.localcluster.namespaces import ip
 from laboratory.balancing.clients import SILENCE_SECONDS, ClientPath, distinct_flow
 from laboratory.balancing.control import text_of
 from laboratory.balancing.manifests import TARGET_PORT
 from laboratory.egress.manifests import EGRESS_IPS, egress_policy, floating_policy
 from laboratory.policies import Policies
 from laboratory.wait import block_until
-from services.agent.network.nat.health import CHECK_SECONDS
+from services.agent.core.nat.health import CHECK_SECONDS
 from tests.cluster.egress import BASE
 from tests.cluster.egress.scene import source_of, targets
 

@@ -7,7 +7,7 @@ import pytest
 from laboratory.egress.gateways import control_plane_stopped, time_of_first_answer, wait_for_gateways
 from laboratory.egress.manifests import EGRESS_IPS, GATEWAYS, floating_policy
 from laboratory.wait import block_until
-from services.agent.egress.gateway.peers import MAX_MISSES, TICK_SECONDS
+from services.agent.features.egress.gateway.peers import MAX_MISSES, TICK_SECONDS
 from tests.cluster.egress import BASE
 from tests.cluster.egress.scene import expect_alive, targets
 from tests.cluster.encryption.nodes import reboot

@@ -5,7 +5,7 @@ from contextlib import ExitStack, closing
 
 import pytest
 
-from cilia.localcluster.external_host import create_external_host
+from cilia.cli.localcluster.external_host import create_external_host
 from laboratory.balancing.clients import ClientPath
 from laboratory.egress.manifests import EGRESS_IPS, ENABLED, floating_policy
 from laboratory.mesh import LocalMesh

@@ -4,11 +4,11 @@ from contextlib import closing
 
 import pytest
 
-from cilia.localcluster.namespaces import ip
+from cilia.cli.localcluster.namespaces import ip
 from laboratory.balancing.clients import REFUSED, ClientPath, Flow, outcome
 from laboratory.egress.manifests import EGRESS_IPS, egress_policy, floating_policy
 from laboratory.traffic.attempts import reaches_icmp
-from services.agent.lb.balancer.frontends import Kind
+from services.agent.core.balancer.frontends import Kind
 from tests.cluster.egress.scene import source_of, targets
 
 pytestmark = pytest.mark.cluster

@@ -4,14 +4,14 @@ from contextlib import closing
 
 import pytest
 
-from cilia.localcluster.namespaces import ip
+from cilia.cli.localcluster.namespaces import ip
 from laboratory.balancing.clients import ClientPath
 from laboratory.balancing.manifests import endpoint_slices
 from laboratory.balancing.second_link import second_link
 from laboratory.egress.eager_pod import EagerPod
 from laboratory.egress.manifests import EGRESS_IPS, OTHER_IPS, egress_policy, floating_policy, on_nodes
 from laboratory.wait import block_until
-from services.agent.lb.balancer.frontends import Kind
+from services.agent.core.balancer.frontends import Kind
 from tests.cluster.egress.scene import source_of, targets
 from tests.cluster.host_firewall.scene import cidrs
 

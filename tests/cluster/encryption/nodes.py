@@ -5,17 +5,17 @@ import shutil
 import subprocess
 from contextlib import contextmanager
 
+from cilia.cli.localcluster.external_host import add_default_routes
+from cilia.cli.localcluster.layout import netns_path
+from cilia.cli.localcluster.namespaces import delete_namespace, ip
+from cilia.cli.localcluster.underlay import plug_node
 from cilia.contracts.encryption import DEVICES
-from cilia.localcluster.external_host import add_default_routes
-from cilia.localcluster.layout import netns_path
-from cilia.localcluster.namespaces import delete_namespace, ip
-from cilia.localcluster.underlay import plug_node
-from cilia.net.netns import inside
+from cilia.runtime.net.netns import inside
 from laboratory.encryption import encrypt
 from laboratory.faults.firewalls import USUAL, set_firewall
 from laboratory.wait import block_until
-from services.agent.security.wireguard.kernel import KernelDriver
-from services.agent.security.wireguard.userspace import UserspaceDriver
+from services.agent.features.wireguard.kernel import KernelDriver
+from services.agent.features.wireguard.userspace import UserspaceDriver
 from tests.cluster.agent.test_node_life import date_back
 
 NODES = ("node1", "node2", "node3")

@@ -2,7 +2,7 @@
 
 import pytest
 
-from cilia.localcluster.namespaces import ip
+from cilia.cli.localcluster.namespaces import ip
 from laboratory.pool import in_both_modes
 from laboratory.traffic.attempts import reaches_udp
 from laboratory.traffic.capture import capture

@@ -4,11 +4,11 @@ from pathlib import Path
 
 import pytest
 
+from cilia.cli.localcluster.layout import netns_path
+from cilia.cli.localcluster.namespaces import set_sysctls
 from cilia.contracts.encryption import DEFAULT_PORT
-from cilia.localcluster.layout import netns_path
-from cilia.localcluster.namespaces import set_sysctls
-from cilia.net.netns import inside
-from cilia.netlink.generic import kernel_has_wireguard
+from cilia.runtime.net.netns import inside
+from cilia.runtime.netlink.generic import kernel_has_wireguard
 from laboratory.encryption import encrypt, run_encrypt
 from laboratory.partitions import partition
 from laboratory.pool import in_both_modes

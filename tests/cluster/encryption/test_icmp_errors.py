@@ -7,7 +7,7 @@ from ipaddress import ip_address
 
 import pytest
 
-from cilia.localcluster.namespaces import set_sysctls
+from cilia.cli.localcluster.namespaces import set_sysctls
 from laboratory.faults.firewalls import USUAL, set_firewall
 from laboratory.pool import in_both_modes
 from laboratory.traffic.capture import MARKER

@@ -5,11 +5,11 @@ import shutil
 from contextlib import contextmanager
 
 from cilia.contracts.keys import Keys
-from cilia.kvstore import EtcdConfig, connect_kvstore
+from cilia.store.kvstore import EtcdConfig, connect_kvstore
 from laboratory.encryption import encrypt
 from laboratory.faults.etcd_backups import data_directory, restore_snapshot, save_snapshot
 from laboratory.wait import block_until
-from services.agent.datapath.loader.encryption import LOST_PLAN, PLAN_FILE, read_plan
+from services.agent.base.datapath.loader.encryption import LOST_PLAN, PLAN_FILE, read_plan
 from tests.cluster import encryption
 from tests.cluster.encryption.nodes import NODES, are_peers, devices_of, public_keys, reboot, status_of, stopped
 from tests.cluster.encryption.traffic import lossless_traffic, lossy_traffic, no_clear_text, pods_on

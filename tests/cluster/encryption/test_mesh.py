@@ -6,7 +6,7 @@ from functools import partial
 
 import pytest
 
-from cilia.localcluster.mesh import connect, disconnect
+from cilia.cli.localcluster.mesh import connect, disconnect
 from laboratory.command_line import cilia
 from laboratory.encryption import encrypt
 from laboratory.mesh import LocalMesh

@@ -6,9 +6,9 @@ from pathlib import Path
 
 import pytest
 
-from cilia.localcluster.layout import netns_path
-from cilia.localcluster.namespaces import ip
-from cilia.net.netns import inside
+from cilia.cli.localcluster.layout import netns_path
+from cilia.cli.localcluster.namespaces import ip
+from cilia.runtime.net.netns import inside
 from laboratory.balancing.control import Services
 from laboratory.balancing.manifests import endpoint_slices, service
 from laboratory.encryption import encrypt, through_wireguard

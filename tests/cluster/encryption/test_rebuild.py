@@ -7,14 +7,14 @@ import shutil
 import pytest
 
 from cilia.contracts.keys import Keys
-from cilia.kvstore import EtcdConfig, connect_kvstore
-from cilia.replica.rebuild import begin_recovery
+from cilia.store.kvstore import EtcdConfig, connect_kvstore
+from cilia.store.replica.rebuild import begin_recovery
 from laboratory.command_line import cilia
 from laboratory.encryption import encrypt
 from laboratory.faults.etcd_backups import data_directory
 from laboratory.mesh import LocalMesh
 from laboratory.wait import block_until
-from services.agent.security.encryption.coverage import read_coverage
+from services.agent.features.encryption.coverage import read_coverage
 from services.kubernetes.saved.choice import SavedKeys
 from tests.cluster.encryption.nodes import (
     are_peers,

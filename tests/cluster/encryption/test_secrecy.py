@@ -8,14 +8,14 @@ from pathlib import Path
 
 import pytest
 
-from cilia.localcluster.layout import netns_path
-from cilia.net.netns import inside
-from cilia.netlink.generic import GENLMSGHDR, NETLINK_GENERIC, find_family
-from cilia.netlink.rtnetlink import RtNetlink, attributes
+from cilia.cli.localcluster.layout import netns_path
+from cilia.runtime.net.netns import inside
+from cilia.runtime.netlink.generic import GENLMSGHDR, NETLINK_GENERIC, find_family
+from cilia.runtime.netlink.rtnetlink import RtNetlink, attributes
 from laboratory.encryption import encrypt
 from laboratory.faults.etcd_backups import save_snapshot
 from laboratory.traffic.capture import capture
-from services.agent.security.wireguard import messages
+from services.agent.features.wireguard import messages
 from tests.cluster.encryption.nodes import NODES, control_socket, device_of, devices_of, reconfigured
 from tests.cluster.encryption.traffic import lossless_traffic, pods_on
 

@@ -4,7 +4,7 @@ import socket
 
 import pytest
 
-from cilia.localcluster.namespaces import ip
+from cilia.cli.localcluster.namespaces import ip
 from laboratory.encryption import encrypt
 from laboratory.faults.untrusted_host import stranger_on
 from laboratory.pool import in_both_modes

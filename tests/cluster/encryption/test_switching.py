@@ -2,14 +2,14 @@
 
 from dataclasses import replace
 
+from cilia.cli.localcluster.namespaces import ip
 from cilia.contracts.services import SERVICES
-from cilia.localcluster.namespaces import ip
 from laboratory.balancing.control import Services
 from laboratory.balancing.manifests import PORT, PUBLIC_NETWORKS, address_pool, service
 from laboratory.encryption import encrypt
 from laboratory.pool import Configuration
 from laboratory.traffic.capture import capture
-from services.agent.security.encryption.reverse_path import TUNNEL_ADDRESS
+from services.agent.features.encryption.reverse_path import TUNNEL_ADDRESS
 from tests.cluster.encryption.nodes import devices_of, mtu_of, show
 from tests.cluster.encryption.traffic import marked_traffic, pods_on
 

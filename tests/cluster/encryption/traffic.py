@@ -15,8 +15,8 @@ from contextlib import contextmanager, suppress
 from dataclasses import dataclass, field
 from threading import Event
 
-from cilia.localcluster.machine import Machine
-from cilia.reach.echo import BUFFER_BYTES, SO_RCVBUFFORCE
+from cilia.cli.localcluster.machine import Machine
+from cilia.kernel.reach.echo import BUFFER_BYTES, SO_RCVBUFFORCE
 from laboratory.encryption import through_wireguard
 from laboratory.traffic.capture import MARKER, capture
 from laboratory.traffic.echo_servers import echoing

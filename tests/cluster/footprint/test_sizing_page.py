@@ -4,8 +4,8 @@ import os
 
 import pytest
 
-from cilia.localcluster.cluster import remove
-from cilia.localcluster.layout import Layout
+from cilia.cli.localcluster.cluster import remove
+from cilia.cli.localcluster.layout import Layout
 from laboratory.command_line import cilia
 from tools.tree import ROOT
 
@@ -21,4 +21,4 @@ def test_sizing_guide_example_runs():
             printed += done.stdout
     finally:
         remove(Layout(name))
-    assert "info policy cilia.rpc.settings: settings changed" in printed
+    assert "info policy cilia.bus.rpc.settings: settings changed" in printed

@@ -10,7 +10,7 @@ from pathlib import Path
 
 import pytest
 
-from cilia.localcluster.cluster import LocalCluster
+from cilia.cli.localcluster.cluster import LocalCluster
 from laboratory.policies import Policies
 from laboratory.pool import Configuration
 from laboratory.traffic.attempts import reaches_tcp

@@ -2,7 +2,7 @@
 
 import pytest
 
-from cilia.localcluster.procfs import is_running
+from cilia.cli.localcluster.procfs import is_running
 from tests.cluster.host_firewall.scene import Scene, run_in
 
 

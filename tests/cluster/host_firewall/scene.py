@@ -5,8 +5,8 @@ import socket
 import subprocess
 from ipaddress import ip_network
 
+from cilia.cli.localcluster.machine import Machine
 from cilia.contracts.host_policy import POLICY_HOSTS, HostState, ListHosts
-from cilia.localcluster.machine import Machine
 from laboratory.balancing.control import Services, text_of
 from laboratory.dns.servers import inside
 from laboratory.policies import Policies

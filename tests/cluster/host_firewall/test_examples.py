@@ -6,7 +6,7 @@ from contextlib import closing, suppress
 import pytest
 
 from cilia.contracts.host_policy import HostState
-from cilia.net.readiness import readable
+from cilia.runtime.net.readiness import readable
 from laboratory.corpus import HOW_TO_GET, find_corpus
 from laboratory.traffic.echo_servers import echoing
 from tests.cluster.host_firewall.scene import CLOSED, at, expect

@@ -9,15 +9,15 @@ import pytest
 
 from cilia.abi import maps
 from cilia.contracts.host_policy import HostFirewall, HostState, InspectHost
-from cilia.datapath.maps import Map
+from cilia.kernel.datapath.maps import Map
 from laboratory.cluster import LocalCluster
 from laboratory.command_line import run_program
 from laboratory.policies import Policies
 from laboratory.traffic.attempts import reaches_tcp
 from laboratory.traffic.echo_servers import echoing
 from laboratory.wait import wait_until
-from services.agent.datapath.loader.attachments import HOST_LINK, drop_all_links, drop_link
-from services.agent.datapath.loader.host_hooks import OFF_FILE
+from services.agent.base.datapath.loader.attachments import HOST_LINK, drop_all_links, drop_link
+from services.agent.base.datapath.loader.host_hooks import OFF_FILE
 from tests.cluster.host_firewall import PROBATION_SECONDS
 
 pytestmark = [pytest.mark.cluster, pytest.mark.timeout(300)]
@@ -123,7 +123,7 @@ async def test_console_opens_the_node_without_the_agent_until_the_file_is_delete
     node.cluster.kill(AGENT)
     try:
         flags = "--state-directory", str(node.state), "--pin-directory", str(node.pins)
-        run_program("services.agent.host_firewall_off", *flags).check_returncode()
+        run_program("services.agent.programs.host_firewall_off", *flags).check_returncode()
         assert await node.open_ports() == {SSH, CLOSED}
     finally:
         node.cluster.start(AGENT)

@@ -8,7 +8,7 @@ from cilia.contracts.host_policy import HostState
 from laboratory.faults.etcd_backups import restore_snapshot, save_snapshot
 from laboratory.traffic.echo_servers import echoing
 from laboratory.wait import block_until, wait_until, wait_while
-from services.agent.security.host_firewall.reconciler import ON_SNAPSHOT
+from services.agent.features.host_firewall.reconciler import ON_SNAPSHOT
 from tests.cluster.encryption.nodes import reboot
 from tests.cluster.host_firewall.scene import (
     CLOSED,

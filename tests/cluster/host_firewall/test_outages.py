@@ -6,7 +6,7 @@ from cilia.contracts.host_policy import HostState
 from laboratory.faults.etcd_backups import restore_snapshot, save_snapshot
 from laboratory.traffic.echo_servers import echoing
 from laboratory.wait import wait_until, wait_while
-from services.agent.security.host_firewall.disabled import COPIES_FILE
+from services.agent.features.host_firewall.disabled import COPIES_FILE
 from tests.cluster.host_firewall.scene import CLOSED, OPEN, apps, cidrs, expect, host_policy, rule, wrong_verdicts
 
 pytestmark = [pytest.mark.cluster, pytest.mark.timeout(300)]

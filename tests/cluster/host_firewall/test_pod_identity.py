@@ -4,8 +4,8 @@ from contextlib import contextmanager
 
 import pytest
 
+from cilia.cli.localcluster.namespaces import ip
 from cilia.contracts.services import SERVICES
-from cilia.localcluster.namespaces import ip
 from laboratory.balancing.manifests import PORT, TARGET_PORT, endpoint_slices, service
 from laboratory.faults.firewalls import KUBE_PROXY, USUAL, set_firewall
 from laboratory.pool import in_both_modes

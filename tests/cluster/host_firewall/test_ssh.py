@@ -6,7 +6,7 @@ from contextlib import contextmanager
 import pytest
 
 from cilia.contracts.host_policy import HostState
-from cilia.net.readiness import readable
+from cilia.runtime.net.readiness import readable
 from laboratory.balancing.control import text_of
 from laboratory.dns.servers import inside
 from laboratory.wait import block_until

@@ -4,7 +4,7 @@ from contextlib import closing
 
 import pytest
 
-from cilia.localcluster.namespaces import ip
+from cilia.cli.localcluster.namespaces import ip
 from laboratory.balancing.clients import ClientPath, distinct_flow
 from laboratory.balancing.manifests import PUBLIC_NETWORKS
 from laboratory.balancing.site import Site
@@ -13,7 +13,7 @@ from laboratory.encryption import encrypt, through_wireguard
 from laboratory.faults.firewalls import KUBE_PROXY, UFW, USUAL, set_firewall
 from laboratory.pool import in_both_modes
 from laboratory.traffic.echo_servers import echoing
-from services.agent.lb.balancer.frontends import Kind
+from services.agent.core.balancer.frontends import Kind
 from tests.cluster.bgp.network import Network
 from tests.cluster.bgp.test_restarts import SLOW_BFD, wait_for_bfd
 from tests.cluster.host_firewall import CLUSTER_CONFIG

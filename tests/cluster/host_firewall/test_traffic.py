@@ -5,11 +5,11 @@ from contextlib import closing
 
 import pytest
 
+from cilia.cli.localcluster.layout import netns_path
+from cilia.cli.localcluster.namespaces import ip
 from cilia.contracts.services import SERVICES
-from cilia.localcluster.layout import netns_path
-from cilia.localcluster.namespaces import ip
-from cilia.net.netns import inside
-from cilia.net.readiness import readable
+from cilia.runtime.net.netns import inside
+from cilia.runtime.net.readiness import readable
 from laboratory.balancing.manifests import service
 from laboratory.dns.servers import dnsmasq
 from laboratory.traffic.echo_servers import echoing

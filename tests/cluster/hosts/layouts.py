@@ -9,15 +9,15 @@ from threading import Event, Thread
 
 from cilia.abi import maps
 from cilia.abi.enums import DeviceRole
-from cilia.datapath.descriptor import get_pinned
-from cilia.datapath.maps import Map
-from cilia.localcluster.layout import netns_path
-from cilia.localcluster.machine import Machine
-from cilia.localcluster.namespaces import NetworkFailed, create_namespace, delete_namespace, ip
-from cilia.net.netns import inside
-from cilia.net.readiness import readable
+from cilia.cli.localcluster.layout import netns_path
+from cilia.cli.localcluster.machine import Machine
+from cilia.cli.localcluster.namespaces import NetworkFailed, create_namespace, delete_namespace, ip
+from cilia.kernel.datapath.descriptor import get_pinned
+from cilia.kernel.datapath.maps import Map
+from cilia.runtime.net.netns import inside
+from cilia.runtime.net.readiness import readable
 from laboratory.wait import block_until
-from services.agent.datapath.netlink.queries import ifindex
+from services.agent.base.datapath.netlink.queries import ifindex
 
 TUNSETIFF, IFF_TUN, IFF_NO_PI = 0x400454CA, 0x1, 0x1000
 

@@ -6,7 +6,7 @@ from ipaddress import ip_network
 from laboratory.balancing.clients import ClientPath
 from laboratory.balancing.manifests import TARGET_PORT
 from laboratory.policies import Policies
-from services.agent.lb.balancer.frontends import Kind
+from services.agent.core.balancer.frontends import Kind
 from tests.cluster.hosts.checks import failures, ways_to
 
 POLICY = """

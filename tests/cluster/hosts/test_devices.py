@@ -9,14 +9,14 @@ from pathlib import Path
 import pytest
 
 from cilia.abi.enums import DeviceRole
-from cilia.localcluster.external_host import add_default_routes
-from cilia.localcluster.layout import netns_path
-from cilia.localcluster.namespaces import ip
-from cilia.localcluster.underlay import plug_device
-from cilia.net.netns import inside
+from cilia.cli.localcluster.external_host import add_default_routes
+from cilia.cli.localcluster.layout import netns_path
+from cilia.cli.localcluster.namespaces import ip
+from cilia.cli.localcluster.underlay import plug_device
+from cilia.runtime.net.netns import inside
 from laboratory.balancing.clients import ClientPath, distinct_flow
 from laboratory.wait import block_until
-from services.agent.lb.balancer.frontends import Kind
+from services.agent.core.balancer.frontends import Kind
 from tests.cluster.hosts.checks import (
     ailment,
     connectivity_test,

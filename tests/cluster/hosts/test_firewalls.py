@@ -7,13 +7,13 @@ from contextlib import closing
 import pytest
 
 from cilia.abi.enums import DeviceRole
-from cilia.localcluster.mesh import routing_of
+from cilia.cli.localcluster.mesh import routing_of
 from laboratory.balancing.clients import REFUSED, ClientPath, Target, outcome
 from laboratory.balancing.manifests import TARGET_PORT
 from laboratory.faults import firewalls
 from laboratory.policies import Policies
 from laboratory.wait import block_until
-from services.agent.lb.balancer.frontends import Kind
+from services.agent.core.balancer.frontends import Kind
 from tests.cluster.hosts.checks import ailment, connectivity_test, failed, failures, sources, usual_ways, ways_to
 from tests.cluster.hosts.layouts import add_addresses, cable, new_machine, run, wait_for_role
 

@@ -10,17 +10,17 @@ from pathlib import Path
 
 import pytest
 
+from cilia.cli.localcluster.cluster import LocalCluster
 from cilia.contracts.agent import AgentStatus, LoopName
 from cilia.contracts.agent_events import AgentEvents
 from cilia.contracts.messages import Empty
 from cilia.contracts.node_health import PeerHealth
-from cilia.datapath.links import Link
-from cilia.localcluster.cluster import LocalCluster
+from cilia.kernel.datapath.links import Link
 from laboratory.faults import firewalls
 from laboratory.partitions import partition
 from laboratory.wait import block_until
-from services.agent.monitoring.node_health.link import HEALTH_DEVICE
-from services.agent.monitoring.node_health.listeners import BACKLOG
+from services.agent.features.node_health.link import HEALTH_DEVICE
+from services.agent.features.node_health.listeners import BACKLOG
 from tests.cluster.commands.shell import Shell, pings
 
 pytestmark = pytest.mark.cluster

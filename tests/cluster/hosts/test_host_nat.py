@@ -2,7 +2,7 @@
 
 import pytest
 
-from cilia.datapath.features import reads_kernel_context
+from cilia.kernel.datapath.features import reads_kernel_context
 from laboratory.policies import Policies
 from tests.cluster.hosts.checks import failures, sources, ways_to
 from tests.cluster.hosts.host_nat import publish, servers_of, ways_through

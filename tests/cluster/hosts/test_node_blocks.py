@@ -4,7 +4,7 @@ import json
 
 import pytest
 
-from cilia.localcluster.mesh import routing_of
+from cilia.cli.localcluster.mesh import routing_of
 from laboratory.policies import Policies
 from tests.cluster.hosts.host_nat import publish, ways_through
 from tests.cluster.hosts.node_blocks import are_dropped, check_ip_block_matches_node

@@ -6,11 +6,11 @@ from ipaddress import ip_address, ip_network
 
 import pytest
 
+from cilia.cli.localcluster import external_host
+from cilia.cli.localcluster.namespaces import ip, set_sysctls
 from cilia.contracts.agent import AgentStatus
 from cilia.contracts.messages import Empty
 from cilia.contracts.tables import NODES
-from cilia.localcluster import external_host
-from cilia.localcluster.namespaces import ip, set_sysctls
 from laboratory.balancing.clients import SILENCE_SECONDS, SILENT, ClientPath, Target, distinct_flow, outcome
 from laboratory.balancing.manifests import PUBLIC_NETWORKS
 from laboratory.balancing.site import Site
@@ -18,7 +18,7 @@ from laboratory.faults.firewalls import set_firewall
 from laboratory.policies import Policies
 from laboratory.pool import Configuration
 from laboratory.wait import block_until
-from services.agent.lb.balancer.frontends import Kind
+from services.agent.core.balancer.frontends import Kind
 from tests.cluster.balancing.flows import frames_of
 from tests.cluster.hosts.checks import (
     ailment,

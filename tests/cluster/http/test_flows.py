@@ -9,7 +9,7 @@ from functools import partial
 
 import pytest
 
-from cilia.localcluster.cluster import LocalCluster
+from cilia.cli.localcluster.cluster import LocalCluster
 from laboratory.balancing.control import Services
 from laboratory.balancing.manifests import service
 from laboratory.wait import block_until

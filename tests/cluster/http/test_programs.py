@@ -10,7 +10,7 @@ import pytest
 from websockets.exceptions import InvalidStatus
 from websockets.sync.client import connect as open_websocket
 
-from cilia.localcluster.layout import netns_path
+from cilia.cli.localcluster.layout import netns_path
 from laboratory.balancing.control import Services
 from laboratory.balancing.manifests import service
 from laboratory.dns.servers import inside

@@ -6,8 +6,8 @@ import signal
 
 import pytest
 
-from cilia.proxy.files import STATE_FILE, proxy_directory
-from cilia.proxy.processes import read_birth
+from cilia.envoy.processes import read_birth
+from cilia.model.http.files import STATE_FILE, proxy_directory
 from laboratory.wait import block_until
 from tests.cluster.helper_processes import envoy_in, supervisor_in
 from tests.cluster.http.web import PUBLIC, connect, no_failed_request, policy, status

@@ -9,7 +9,7 @@ import pytest
 from cilia.contracts.agent import AuditEndpoint, LocalEndpoint
 from laboratory.wait import block_until
 from tests.cluster.http.web import PORT, PUBLIC, connect, no_failed_request, policy, serving, status
-from tests.unit.policy import corpus
+from tests.unit.model.policy import corpus
 
 pytestmark = pytest.mark.cluster
 both_directions = pytest.mark.parametrize("direction", ["ingress", "egress"])

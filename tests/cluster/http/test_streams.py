@@ -5,7 +5,7 @@ from contextlib import ExitStack, contextmanager
 
 import pytest
 
-from cilia.reach.sockets import listen
+from cilia.kernel.reach.sockets import listen
 from laboratory.wait import block_until
 from tests.cluster.http.web import PORT, SECONDS, connect, policy, status
 from tests.proxy.resources.peers import accept, read_until, request

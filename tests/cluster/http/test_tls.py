@@ -7,13 +7,13 @@ from base64 import b64encode
 
 import pytest
 
-from cilia.proxy.files import STATE_FILE, proxy_directory
+from cilia.model.http.files import STATE_FILE, proxy_directory
 from laboratory.certificates import secret_manifest, self_signed
 from laboratory.wait import block_until
 from tests.cluster.http.test_waits import stuck
 from tests.cluster.http.web import PORT, PUBLIC, connect, policy, status
 from tests.cluster.resolvers.site import Site, address
-from tests.unit.policy import corpus
+from tests.unit.model.policy import corpus
 
 pytestmark = pytest.mark.cluster
 

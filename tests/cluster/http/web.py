@@ -9,7 +9,7 @@ from http.server import BaseHTTPRequestHandler
 from threading import Event, Thread
 from typing import NamedTuple
 
-from cilia.reach.sockets import listen
+from cilia.kernel.reach.sockets import listen
 
 PORT = 8080
 PUBLIC = {"path": "/public.*"}

@@ -10,7 +10,7 @@ from typing import Generic, TypeVar
 
 import msgspec
 
-from cilia.localcluster.cluster import LocalCluster
+from cilia.cli.localcluster.cluster import LocalCluster
 from laboratory.command_line import PROGRAM
 from laboratory.wait import block_until
 

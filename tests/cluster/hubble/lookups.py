@@ -5,7 +5,7 @@ import socket
 import dns.message
 import dns.rrset
 
-from cilia.localcluster.pod import Pod
+from cilia.cli.localcluster.pod import Pod
 from laboratory.wait import PATIENCE_SECONDS
 
 

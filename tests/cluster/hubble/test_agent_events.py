@@ -2,7 +2,7 @@
 
 import pytest
 
-from cilia.localcluster.cluster import LocalCluster
+from cilia.cli.localcluster.cluster import LocalCluster
 from laboratory.hubble_client import HubbleClient, open_client
 from tests.cluster.commands.shell import Shell
 

@@ -14,11 +14,11 @@ import pytest
 
 from cilia.abi.enums import DropReason, Hook, Outcome
 from cilia.bus import BusConfig, connect_bus
+from cilia.cli.localcluster.cluster import LocalCluster
+from cilia.cli.localcluster.pod import Pod
 from cilia.contracts.agent import MapContents, MapQuery
 from cilia.contracts.distribution import SnapshotRequest
 from cilia.contracts.tables import NODES, ONE_SHARD
-from cilia.localcluster.cluster import LocalCluster
-from cilia.localcluster.pod import Pod
 from laboratory.hubble_client import HubbleClient, Json, open_client
 from laboratory.wait import PATIENCE_SECONDS, block_until, wait_until
 from tests.cluster.commands.shell import Shell, isolate, pings

@@ -10,11 +10,11 @@ from pathlib import Path
 
 import pytest
 
-from cilia.localcluster.cluster import LocalCluster
-from cilia.localcluster.pod import Pod
+from cilia.cli.localcluster.cluster import LocalCluster
+from cilia.cli.localcluster.pod import Pod
 from laboratory.policies import Policies
 from laboratory.wait import block_until
-from services.agent.monitoring.flows.series import MAX_OPEN_SERIES
+from services.agent.core.flows.series import MAX_OPEN_SERIES
 from tests.cluster.commands.shell import Shell, isolate, pings
 from tests.cluster.prometheus import scrape, total
 

@@ -9,9 +9,9 @@ from pathlib import Path
 
 import pytest
 
-from cilia.localcluster.cluster import LocalCluster
-from cilia.localcluster.pod import Pod
-from cilia.localcluster.procfs import resident_bytes
+from cilia.cli.localcluster.cluster import LocalCluster
+from cilia.cli.localcluster.pod import Pod
+from cilia.cli.localcluster.procfs import resident_bytes
 from laboratory.faults.stepped_clock import stepped_clock
 from laboratory.hubble_client import HubbleClient, Json, open_client
 from laboratory.traffic.flood import flooding

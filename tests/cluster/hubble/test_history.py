@@ -8,10 +8,10 @@ from typing import Any
 
 import pytest
 
+from cilia.cli.localcluster import processes
+from cilia.cli.localcluster.cluster import LocalCluster
+from cilia.cli.localcluster.pod import Pod
 from cilia.contracts.times import format_rfc3339
-from cilia.localcluster import processes
-from cilia.localcluster.cluster import LocalCluster
-from cilia.localcluster.pod import Pod
 from laboratory.hubble_client import open_client
 from laboratory.traffic.connectivity import HTTP, OTHER, reaches, serving
 from laboratory.wait import block_until, wait_while

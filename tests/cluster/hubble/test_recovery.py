@@ -10,11 +10,11 @@ from pathlib import Path
 import pytest
 
 from cilia.bus import BusConfig, connect_bus
+from cilia.cli.localcluster import processes
+from cilia.cli.localcluster.cluster import LocalCluster
+from cilia.cli.localcluster.pod import Pod
 from cilia.contracts.flow_events import FlowFilter, FlowKind, ObserveFlows, RecalledFlows, RecallFlows
 from cilia.contracts.times import format_rfc3339
-from cilia.localcluster import processes
-from cilia.localcluster.cluster import LocalCluster
-from cilia.localcluster.pod import Pod
 from laboratory.hubble_client import HubbleClient, Json, open_client
 from laboratory.wait import wait_until, wait_while
 from tests.cluster.commands.shell import Shell

@@ -10,11 +10,11 @@ from pathlib import Path
 
 import pytest
 
+from cilia.cli.localcluster.cluster import LocalCluster
+from cilia.cli.localcluster.layout import netns_path
+from cilia.cli.localcluster.pod import Pod
 from cilia.contracts.kernel_drops import KernelDrop
-from cilia.localcluster.cluster import LocalCluster
-from cilia.localcluster.layout import netns_path
-from cilia.localcluster.pod import Pod
-from cilia.net.readiness import readable
+from cilia.runtime.net.readiness import readable
 from laboratory.policies import Policies
 from laboratory.wait import block_until
 from tests.cluster.commands.shell import isolate, pings

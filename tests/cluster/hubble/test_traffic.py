@@ -8,13 +8,13 @@ from pathlib import Path
 
 import pytest
 
-from cilia.commands.top.frames import TrafficFrame
+from cilia.cli.commands.top.frames import TrafficFrame
+from cilia.cli.localcluster.cluster import LocalCluster
+from cilia.cli.localcluster.layout import netns_path
+from cilia.cli.localcluster.pod import Pod
 from cilia.contracts.direction import Direction
 from cilia.contracts.flow_events import Flow
-from cilia.localcluster.cluster import LocalCluster
-from cilia.localcluster.layout import netns_path
-from cilia.localcluster.pod import Pod
-from cilia.net.netns import inside
+from cilia.runtime.net.netns import inside
 from laboratory.policies import Policies
 from laboratory.wait import block_until
 from tests.cluster.commands.shell import isolate, pings

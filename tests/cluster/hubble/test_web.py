@@ -9,7 +9,7 @@ from urllib.request import Request, urlopen
 
 import pytest
 
-from cilia.localcluster.cluster import LocalCluster
+from cilia.cli.localcluster.cluster import LocalCluster
 from laboratory.command_line import cilia
 from laboratory.page.browser import forward_page
 from laboratory.page.scenes import CLOSED, traffic

@@ -13,9 +13,9 @@ import time
 
 import pytest
 
-from cilia.localcluster.cluster import LocalCluster
+from cilia.cli.localcluster.cluster import LocalCluster
 from tests.cluster.kubernetes.conformance import ConformancePods, probes
-from tests.unit.policy.corpus import load
+from tests.unit.model.policy.corpus import load
 
 
 def main() -> int:

@@ -12,8 +12,8 @@ from contextlib import asynccontextmanager
 from ipaddress import ip_address, ip_network
 from typing import Any, Final, NamedTuple
 
-from cilia.localcluster.cluster import LocalCluster
-from cilia.localcluster.pod import Pod
+from cilia.cli.localcluster.cluster import LocalCluster
+from cilia.cli.localcluster.pod import Pod
 from laboratory.policies import Policies
 from laboratory.traffic.attempts import reaches_tcp, reaches_udp
 from laboratory.traffic.echo_servers import echoing

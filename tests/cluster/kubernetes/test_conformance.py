@@ -4,9 +4,9 @@ runs all.
 
 import pytest
 
-from cilia.localcluster.cluster import LocalCluster
+from cilia.cli.localcluster.cluster import LocalCluster
 from tests.cluster.kubernetes.conformance import ConformancePods
-from tests.unit.policy.corpus import load
+from tests.unit.model.policy.corpus import load
 
 pytestmark = [pytest.mark.cluster, pytest.mark.timeout(600)]
 ALTERS_CLUSTER = True  # prefixes of its pods keep their identities for a while

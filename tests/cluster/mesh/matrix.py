@@ -6,8 +6,8 @@ from concurrent.futures import ThreadPoolExecutor
 from itertools import cycle, permutations
 from typing import Final, NamedTuple
 
-from cilia.localcluster.pod import Pod
-from cilia.reach.attempts import try_icmp
+from cilia.cli.localcluster.pod import Pod
+from cilia.kernel.reach.attempts import try_icmp
 from laboratory.balancing.clients import ANSWER_SECONDS, Target, ask
 from laboratory.balancing.manifests import TARGET_PORT
 from tests.cluster.mesh.extent import COUNTS

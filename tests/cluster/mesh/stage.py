@@ -12,12 +12,12 @@ from typing import Final, TypeVar
 
 import msgspec
 
+from cilia.cli.localcluster.cluster import LocalCluster
+from cilia.cli.localcluster.pod import Pod
 from cilia.contracts.mesh import Reach
 from cilia.contracts.mesh_service import MeshReport, RemoteReport
 from cilia.contracts.messages import Empty
-from cilia.errors import Refused, Unavailable
-from cilia.localcluster.cluster import LocalCluster
-from cilia.localcluster.pod import Pod
+from cilia.runtime.errors import Refused, Unavailable
 from laboratory.balancing.backends import Backends
 from laboratory.balancing.control import Services, text_of
 from laboratory.balancing.manifests import Manifest

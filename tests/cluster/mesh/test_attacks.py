@@ -15,6 +15,10 @@ import msgspec
 import pytest
 from msgspec.structs import replace
 
+from cilia.cli.localcluster.discovery import credentials_directory
+from cilia.cli.localcluster.layout import netns_path
+from cilia.cli.localcluster.pod import Pod
+from cilia.cli.localcluster.processes import GATEWAY_PORTS
 from cilia.contracts.identities import Numbering, Reserved
 from cilia.contracts.ids import NodeName
 from cilia.contracts.keys import Keys
@@ -22,12 +26,8 @@ from cilia.contracts.labels import CLUSTER
 from cilia.contracts.mesh import Membership, Reach, SharedBackend
 from cilia.contracts.mesh_service import PeerCredentials
 from cilia.contracts.tables import NODES, Endpoint, Node
-from cilia.localcluster.discovery import credentials_directory
-from cilia.localcluster.layout import netns_path
-from cilia.localcluster.pod import Pod
-from cilia.localcluster.processes import GATEWAY_PORTS
-from cilia.pki.sealing import SECRETS_KEY, read_keys, unseal
-from cilia.reach.sockets import listen
+from cilia.kernel.reach.sockets import listen
+from cilia.runtime.pki.sealing import SECRETS_KEY, read_keys, unseal
 from laboratory.balancing.clients import SILENCE_SECONDS, SILENT, outcome
 from laboratory.balancing.manifests import TARGET_PORT, service
 from laboratory.faults.untrusted_host import stranger_on

@@ -2,8 +2,8 @@
 
 import pytest
 
+from cilia.cli.localcluster.mesh import connect, disconnect, run_mesh
 from cilia.contracts.mesh import CLUSTERS, Reach
-from cilia.localcluster.mesh import connect, disconnect, run_mesh
 from laboratory.balancing.clients import SILENCE_SECONDS, outcome
 from laboratory.wait import block_until
 from tests.cluster.mesh.extent import in_one_mode

@@ -9,9 +9,9 @@ from pathlib import Path
 
 import pytest
 
+from cilia.cli.localcluster.cluster import LocalCluster
+from cilia.cli.localcluster.mesh import connect
 from cilia.contracts.mesh import Reach
-from cilia.localcluster.cluster import LocalCluster
-from cilia.localcluster.mesh import connect
 from laboratory.balancing.clients import ClientPath
 from laboratory.command_line import cilia
 from laboratory.faults.etcd_backups import copy_data, put_data_back, restore_snapshot, save_snapshot

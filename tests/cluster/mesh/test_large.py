@@ -2,10 +2,10 @@
 
 import pytest
 
+from cilia.cli.localcluster.mesh import disconnect
 from cilia.contracts.agent import AgentStatus
 from cilia.contracts.mesh import REMOTE_NODES
 from cilia.contracts.messages import Empty
-from cilia.localcluster.mesh import disconnect
 from laboratory.balancing.clients import SILENCE_SECONDS, outcome
 from laboratory.wait import block_until
 from tests.cluster.mesh.stage import MeshFixture, Site

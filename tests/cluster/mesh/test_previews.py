@@ -6,7 +6,7 @@ from ipaddress import ip_network
 
 import pytest
 
-from cilia.localcluster.machine import Machine
+from cilia.cli.localcluster.machine import Machine
 from laboratory.balancing.clients import ANSWER_SECONDS, Flow, Target, ask
 from laboratory.balancing.control import text_of
 from laboratory.balancing.manifests import PORT, TARGET_PORT, service

@@ -2,8 +2,8 @@
 
 import pytest
 
+from cilia.cli.localcluster.machine import Machine
 from cilia.contracts.services import SERVICES
-from cilia.localcluster.machine import Machine
 from laboratory.balancing.clients import ClientPath, Target, ask
 from laboratory.balancing.manifests import PORT, service
 from tests.cluster.mesh.extent import in_one_mode

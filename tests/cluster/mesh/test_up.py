@@ -7,9 +7,9 @@ from itertools import permutations
 
 import pytest
 
-from cilia.localcluster.cluster import LocalCluster
-from cilia.localcluster.mesh import run_mesh
-from cilia.localcluster.pod import Pod
+from cilia.cli.localcluster.cluster import LocalCluster
+from cilia.cli.localcluster.mesh import run_mesh
+from cilia.cli.localcluster.pod import Pod
 from laboratory.balancing.backends import Backends
 from laboratory.balancing.clients import SILENCE_SECONDS, outcome
 from laboratory.command_line import cilia

@@ -8,9 +8,9 @@ from itertools import cycle
 from threading import Event, Thread
 from typing import Final
 
-from cilia.localcluster.machine import Machine
-from cilia.localcluster.pod import Pod
-from cilia.reach.sockets import listen
+from cilia.cli.localcluster.machine import Machine
+from cilia.cli.localcluster.pod import Pod
+from cilia.kernel.reach.sockets import listen
 from laboratory.balancing.clients import ClientPath, Flow, Target, distinct_flow
 from laboratory.balancing.manifests import PROTOCOLS, TARGET_PORT
 from laboratory.wait import block_until

@@ -13,6 +13,7 @@ from typing import Any
 import msgspec
 from msgspec.structs import replace
 
+from cilia.cli.localcluster.cluster import LocalCluster
 from cilia.client.session import Session
 from cilia.contracts.identities import Numbering
 from cilia.contracts.keys import Keys
@@ -20,9 +21,8 @@ from cilia.contracts.labels import CLUSTER, Label, Labels, from_canonical, parse
 from cilia.contracts.mesh import CLUSTERS, REMOTE_NODES
 from cilia.contracts.services import BACKENDS, SERVICES
 from cilia.contracts.tables import ENDPOINTS, IDENTITIES, Endpoint, Node
-from cilia.errors import Failure
-from cilia.kvstore import Record
-from cilia.localcluster.cluster import LocalCluster
+from cilia.runtime.errors import Failure
+from cilia.store.kvstore import Record
 from laboratory.balancing.control import Services
 from laboratory.wait import NotInTime, block_until
 from tests.cluster.convergence import compare, differences, read_etcd

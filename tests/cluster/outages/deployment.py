@@ -4,8 +4,8 @@ import json
 import os
 from contextlib import ExitStack, closing
 
-from cilia.localcluster.cluster import hubble_with_history
-from cilia.localcluster.namespaces import ip
+from cilia.cli.localcluster.cluster import hubble_with_history
+from cilia.cli.localcluster.namespaces import ip
 from laboratory.balancing.manifests import PUBLIC_NETWORKS
 from laboratory.balancing.segment import Segment
 from laboratory.balancing.site import Site

@@ -1,6 +1,6 @@
 """The deployment's traffic. Each function makes one attempt on a new connection."""
 
-from cilia.localcluster.namespaces import ip
+from cilia.cli.localcluster.namespaces import ip
 from laboratory.balancing.clients import Target, ask
 from laboratory.balancing.manifests import PORT, TARGET_PORT
 from tests.cluster.http.web import status

@@ -8,11 +8,11 @@ from contextlib import ExitStack
 import pytest
 
 from cilia.abi.enums import DeviceRole
+from cilia.cli.localcluster.cluster import LocalCluster
+from cilia.cli.localcluster.layout import netns_path
+from cilia.cli.localcluster.machine import Machine
+from cilia.cli.localcluster.namespaces import create_namespace
 from cilia.contracts.services import SERVICES
-from cilia.localcluster.cluster import LocalCluster
-from cilia.localcluster.layout import netns_path
-from cilia.localcluster.machine import Machine
-from cilia.localcluster.namespaces import create_namespace
 from laboratory.balancing.control import Services
 from laboratory.balancing.manifests import NAMESPACE, PORT, TARGET_PORT, service
 from laboratory.faults import firewalls

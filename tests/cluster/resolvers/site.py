@@ -6,8 +6,8 @@ import subprocess
 from contextlib import ExitStack
 from ipaddress import ip_network
 
+from cilia.cli.localcluster.namespaces import ip
 from cilia.contracts.services import SERVICES
-from cilia.localcluster.namespaces import ip
 from laboratory.balancing.control import Services
 from laboratory.dns.manifests import SERVER_LABELS, SERVER_NAMESPACE
 from laboratory.dns.servers import coredns, dnsmasq, inside

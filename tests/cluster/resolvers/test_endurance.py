@@ -18,8 +18,8 @@ import pytest
 
 from cilia.abi import maps
 from cilia.abi.enums import ChangePart
-from cilia.datapath.maps import Map
-from cilia.localcluster.procfs import marked_pids
+from cilia.cli.localcluster.procfs import marked_pids
+from cilia.kernel.datapath.maps import Map
 from laboratory.dns.manifests import by_name
 from laboratory.wait import PATIENCE_SECONDS, block_until
 from tests.cluster.resolvers.site import address, name_of

@@ -6,7 +6,7 @@ import pytest
 
 from laboratory.wait import block_until
 from tests.cluster.resolvers.site import address
-from tests.unit.policy import corpus
+from tests.unit.model.policy import corpus
 from tools.tree import ROOT
 
 NAMES = [

@@ -8,7 +8,7 @@ from itertools import product
 
 import pytest
 
-from cilia.localcluster.external_host import ADDRESS
+from cilia.cli.localcluster.external_host import ADDRESS
 from laboratory.dns.manifests import by_name
 from laboratory.wait import block_until
 from tests.cluster import resolvers as package

@@ -8,9 +8,9 @@ from collections.abc import AsyncIterator, Iterable, Mapping
 from contextlib import asynccontextmanager
 from dataclasses import dataclass
 
-from cilia.localcluster.cluster import LocalCluster
-from cilia.localcluster.machine import Machine
-from cilia.localcluster.pod import Pod
+from cilia.cli.localcluster.cluster import LocalCluster
+from cilia.cli.localcluster.machine import Machine
+from cilia.cli.localcluster.pod import Pod
 from laboratory.traffic.attempts import reaches_icmp, reaches_tcp, reaches_udp
 from laboratory.traffic.echo_servers import echoing
 

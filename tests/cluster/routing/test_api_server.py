@@ -5,8 +5,8 @@ import json
 
 import pytest
 
-from cilia.localcluster.cluster import LocalCluster
-from cilia.localcluster.traffic import steady_udp
+from cilia.cli.localcluster.cluster import LocalCluster
+from cilia.cli.localcluster.traffic import steady_udp
 from laboratory.policies import Policies
 from laboratory.wait import wait_until
 from tests.cluster.routing.peers import ALL, NONE, PORT, Peers, answering, reached, reached_by

@@ -6,9 +6,9 @@ from contextlib import closing
 
 import pytest
 
-from cilia.localcluster.cluster import LocalCluster
-from cilia.localcluster.machine import Machine
-from cilia.localcluster.namespaces import ip
+from cilia.cli.localcluster.cluster import LocalCluster
+from cilia.cli.localcluster.machine import Machine
+from cilia.cli.localcluster.namespaces import ip
 from laboratory.traffic.bulk_transfer import transfer
 from tests.cluster.routing.peers import PORT, Peers, answering, is_native, make_peers, unfragmented
 

@@ -9,11 +9,11 @@ from pathlib import Path
 
 import pytest
 
+from cilia.cli.localcluster.cluster import LocalCluster
+from cilia.cli.localcluster.layout import netns_path
+from cilia.cli.localcluster.traffic import PacketCounts, steady_udp
 from cilia.contracts.agent import MapContents, MapQuery
-from cilia.localcluster.cluster import LocalCluster
-from cilia.localcluster.layout import netns_path
-from cilia.localcluster.traffic import PacketCounts, steady_udp
-from cilia.net.netns import inside
+from cilia.runtime.net.netns import inside
 from laboratory.traffic.streams import steady_connections
 from laboratory.wait import wait_while
 from tests.cluster.routing.peers import ALL, PORT, Peers, answering, reached_by

@@ -9,12 +9,12 @@ from contextlib import closing, contextmanager
 
 import pytest
 
-from cilia.localcluster.cluster import LocalCluster
-from cilia.localcluster.external_host import BRIDGE_PORT
-from cilia.localcluster.machine import Machine
+from cilia.cli.localcluster.cluster import LocalCluster
+from cilia.cli.localcluster.external_host import BRIDGE_PORT
+from cilia.cli.localcluster.machine import Machine
 from laboratory.traffic.bulk_transfer import transfer
 from laboratory.wait import wait_until
-from services.agent.datapath.loader.nat_ports import ephemeral_ports, masquerade_ports
+from services.agent.base.datapath.loader.nat_ports import ephemeral_ports, masquerade_ports
 from tests.cluster.routing.peers import PORT as ECHO
 from tests.cluster.routing.peers import WAYS, Peers, answering, is_native, reached, unfragmented
 

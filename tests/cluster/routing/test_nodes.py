@@ -4,10 +4,10 @@ import json
 
 import pytest
 
+from cilia.cli.localcluster.cluster import LocalCluster
+from cilia.cli.localcluster.traffic import steady_udp
 from cilia.contracts.agent import MapContents, MapQuery
 from cilia.contracts.identities import Reserved
-from cilia.localcluster.cluster import LocalCluster
-from cilia.localcluster.traffic import steady_udp
 from laboratory.policies import Policies
 from laboratory.wait import wait_while
 from tests.cluster.routing.peers import ALL, NONE, PORT, Peers, answering, reached, reached_by

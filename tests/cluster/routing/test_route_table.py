@@ -9,10 +9,10 @@ from ipaddress import IPv4Network, ip_network
 
 import pytest
 
-from cilia.localcluster.namespaces import create_namespace, delete_namespace
-from cilia.net.netns import inside
-from services.agent.network.routes.desired import NEXT_HOP, Network, Route
-from services.agent.network.routes.table import RouteTable, matches_desired
+from cilia.cli.localcluster.namespaces import create_namespace, delete_namespace
+from cilia.runtime.net.netns import inside
+from services.agent.core.routes.desired import NEXT_HOP, Network, Route
+from services.agent.core.routes.table import RouteTable, matches_desired
 
 NAMESPACE = f"cilia-routes-{os.getpid()}"
 

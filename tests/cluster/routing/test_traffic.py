@@ -11,9 +11,9 @@ from contextlib import contextmanager
 
 import pytest
 
-from cilia.localcluster.cluster import LocalCluster
-from cilia.localcluster.layout import netns_path
-from cilia.localcluster.machine import Machine
+from cilia.cli.localcluster.cluster import LocalCluster
+from cilia.cli.localcluster.layout import netns_path
+from cilia.cli.localcluster.machine import Machine
 from laboratory.policies import Policies
 from laboratory.traffic.attempts import reaches_udp
 from laboratory.traffic.bulk_transfer import transfer

@@ -5,8 +5,8 @@ from collections.abc import AsyncIterator, Iterator
 from contextlib import asynccontextmanager
 from typing import Final, NamedTuple
 
-from cilia.localcluster.cluster import LocalCluster
-from cilia.localcluster.machine import Machine
+from cilia.cli.localcluster.cluster import LocalCluster
+from cilia.cli.localcluster.machine import Machine
 from laboratory.policies import Policies
 from laboratory.traffic.attempts import reaches_icmp, reaches_tcp, reaches_udp
 from laboratory.traffic.echo_servers import echoing

@@ -2,7 +2,7 @@
 
 import pytest
 
-from cilia.localcluster.cluster import LocalCluster
+from cilia.cli.localcluster.cluster import LocalCluster
 from laboratory.pool import Configuration
 from tests.cluster.scenarios.stage import ClusterFixture
 from tests.cluster.scenarios.table import SCENARIOS, Scenario

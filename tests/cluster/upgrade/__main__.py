@@ -29,15 +29,15 @@ from pathlib import Path
 from random import Random
 from typing import Final
 
+from cilia.cli.localcluster import processes
+from cilia.cli.localcluster.cluster import LocalCluster
 from cilia.contracts.protocols import IpProtocol
-from cilia.datapath.map_info import open_map_info
-from cilia.datapath.table import Table
-from cilia.kvstore.election import LONG_LEASE_SECONDS
-from cilia.localcluster import processes
-from cilia.localcluster.cluster import LocalCluster
+from cilia.kernel.datapath.map_info import open_map_info
+from cilia.kernel.datapath.table import Table
+from cilia.store.kvstore.election import LONG_LEASE_SECONDS
 from laboratory.policies import Policies
 from laboratory.programs.former_tree import ROOT, former_tree
-from services.agent.datapath.conntrack.quota import FAMILIES
+from services.agent.core.conntrack.quota import FAMILIES
 from tests.cluster.convergence import converge
 from tests.cluster.test_faults import OTHER, PORT, watched_traffic
 from tests.cluster.upgrade.kinds import run_new_kinds

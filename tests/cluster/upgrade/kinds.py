@@ -8,8 +8,8 @@ from tempfile import TemporaryDirectory
 
 import yaml
 
-from cilia.localcluster import processes
-from cilia.localcluster.cluster import LocalCluster
+from cilia.cli.localcluster import processes
+from cilia.cli.localcluster.cluster import LocalCluster
 from laboratory.command_line import cilia as run_cilia
 from laboratory.policies import Policies
 from laboratory.programs.former_tree import ROOT

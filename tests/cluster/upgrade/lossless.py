@@ -13,18 +13,18 @@ from itertools import product
 from pathlib import Path
 
 from cilia.abi.enums import NextHopKind
-from cilia.datapath.map_info import open_map_info
-from cilia.datapath.table import Table
-from cilia.localcluster.cluster import LocalCluster
-from cilia.localcluster.machine import Machine
-from cilia.localcluster.traffic import PacketCounts, steady_udp
+from cilia.cli.localcluster.cluster import LocalCluster
+from cilia.cli.localcluster.machine import Machine
+from cilia.cli.localcluster.traffic import PacketCounts, steady_udp
+from cilia.kernel.datapath.map_info import open_map_info
+from cilia.kernel.datapath.table import Table
 from laboratory.balancing.control import Services
 from laboratory.balancing.manifests import NAMESPACE, PORT, TARGET_PORT, service
 from laboratory.policies import Policies
 from laboratory.programs.former_tree import ROOT
 from laboratory.traffic.echo_servers import serve_udp
 from laboratory.wait import wait_until
-from services.agent.datapath.conntrack.quota import FAMILIES
+from services.agent.core.conntrack.quota import FAMILIES
 from tests.cluster.test_faults import Watched, count_drops
 
 NODE_PORT = 30080

@@ -10,9 +10,9 @@ from itertools import permutations
 from pathlib import Path
 from socket import SOCK_DGRAM
 
-from cilia.localcluster.cluster import LocalCluster, remove
-from cilia.localcluster.layout import Layout
-from cilia.localcluster.machine import Machine
+from cilia.cli.localcluster.cluster import LocalCluster, remove
+from cilia.cli.localcluster.layout import Layout
+from cilia.cli.localcluster.machine import Machine
 from laboratory.balancing.control import text_of
 from laboratory.balancing.manifests import NAMESPACE, PORT, TARGET_PORT, service
 from laboratory.wait import block_until

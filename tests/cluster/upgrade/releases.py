@@ -7,9 +7,9 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Final
 
-from cilia.localcluster import processes
-from cilia.localcluster.cluster import LocalCluster
-from cilia.localcluster.state import StartedProcess
+from cilia.cli.localcluster import processes
+from cilia.cli.localcluster.cluster import LocalCluster
+from cilia.cli.localcluster.state import StartedProcess
 from laboratory.command_line import COMMAND_SECONDS, PROGRAM, cilia
 from laboratory.programs.former_tree import ROOT
 

@@ -7,12 +7,12 @@ from typing import Any
 
 import msgspec
 
+from cilia.cli.localcluster.cluster import LocalCluster
 from cilia.contracts.ids import REVISIONS
 from cilia.contracts.keys import Block, Keys
 from cilia.contracts.principals import ELECTED, Role
 from cilia.contracts.tables import Endpoint, Pool
-from cilia.localcluster.cluster import LocalCluster
-from cilia.pki.directory import NATS_CONFIG
+from cilia.runtime.pki.directory import NATS_CONFIG
 from tests.cluster.convergence import compare, etcdctl
 from tests.cluster.upgrade.releases import Release
 

@@ -9,9 +9,9 @@ from collections.abc import AsyncIterator, Iterable, Iterator, Mapping
 from contextlib import AsyncExitStack, asynccontextmanager, closing, suppress
 from typing import Final
 
-from cilia.localcluster.cluster import LocalCluster
-from cilia.localcluster.machine import Machine
-from cilia.localcluster.traffic import steady_udp
+from cilia.cli.localcluster.cluster import LocalCluster
+from cilia.cli.localcluster.machine import Machine
+from cilia.cli.localcluster.traffic import steady_udp
 from laboratory.balancing.control import text_of
 from laboratory.balancing.manifests import NAMESPACE, PORT, TARGET_PORT, address_pool, service
 from laboratory.traffic.echo_servers import serve_udp

@@ -16,16 +16,16 @@ from contextlib import closing
 from pathlib import Path
 from typing import Final
 
+from cilia.cli.localcluster.cluster import STARTUP_SECONDS, LocalCluster, remove
+from cilia.cli.localcluster.health import wait_until_healthy
+from cilia.cli.localcluster.layout import Layout
+from cilia.cli.localcluster.processes import authorize_etcd
 from cilia.contracts.agent import AgentStatus
 from cilia.contracts.keys import Keys
 from cilia.contracts.messages import Empty
 from cilia.contracts.times import format_rfc3339
-from cilia.errors import Failure
-from cilia.files.formats import FORMAT_VERSION
-from cilia.localcluster.cluster import STARTUP_SECONDS, LocalCluster, remove
-from cilia.localcluster.health import wait_until_healthy
-from cilia.localcluster.layout import Layout
-from cilia.localcluster.processes import authorize_etcd
+from cilia.runtime.errors import Failure
+from cilia.runtime.files.formats import FORMAT_VERSION
 from laboratory.faults.etcd_backups import restore_snapshot
 from laboratory.programs.former_tree import ROOT
 from laboratory.wait import block_until

@@ -10,15 +10,15 @@ from itertools import count
 from typing import Any, Final
 
 from cilia.bus import BusConfig, connect_bus
+from cilia.cli.localcluster.cluster import LocalCluster
+from cilia.cli.localcluster.machine import Machine
+from cilia.cli.localcluster.namespaces import create_namespace, delete_namespace
 from cilia.contracts.agent import AgentStatus, LocalEndpoint
 from cilia.contracts.ids import NodeName
 from cilia.contracts.messages import Empty
 from cilia.contracts.node_config import Override
 from cilia.contracts.workloads import MACHINES, WORKLOADS, Workload, WorkloadKey
 from cilia.contracts.workloads import Machine as NodeRow
-from cilia.localcluster.cluster import LocalCluster
-from cilia.localcluster.machine import Machine
-from cilia.localcluster.namespaces import create_namespace, delete_namespace
 from cilia.table.publisher import TablePublisher
 from laboratory.runtimes.plugin import Answer, cilia_cni
 from laboratory.wait import wait_until

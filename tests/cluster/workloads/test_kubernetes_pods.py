@@ -12,15 +12,15 @@ from pathlib import Path
 import pytest
 from msgspec.structs import replace
 
+from cilia.cli.localcluster.agent_client import AgentUnreachable
+from cilia.cli.localcluster.cluster import LocalCluster
+from cilia.cli.localcluster.layout import netns_path
 from cilia.contracts.labels import MAX_LABELS
 from cilia.contracts.messages import Empty
 from cilia.contracts.services import SERVICES
 from cilia.contracts.unmanaged_pods import ManagedPods
 from cilia.contracts.workloads import Workload
-from cilia.localcluster.agent_client import AgentUnreachable
-from cilia.localcluster.cluster import LocalCluster
-from cilia.localcluster.layout import netns_path
-from cilia.net.netns import inside
+from cilia.runtime.net.netns import inside
 from laboratory.balancing.control import Services
 from laboratory.balancing.manifests import PORT as SERVICE_PORT
 from laboratory.balancing.manifests import TARGET_PORT, endpoint_slices, service
@@ -30,7 +30,7 @@ from laboratory.pool import Configuration
 from laboratory.traffic.attempts import reaches_tcp, reaches_udp
 from laboratory.traffic.echo_servers import echoing
 from laboratory.wait import wait_until, wait_while
-from services.agent.monitoring.node_health.rollout import BASELINE_FILE
+from services.agent.features.node_health.rollout import BASELINE_FILE
 from tests.cluster.workloads.site import POD_CIDRS, Site, is_of
 
 pytestmark = pytest.mark.cluster

@@ -5,10 +5,10 @@ from pathlib import Path
 
 import pytest
 
+from cilia.cli.localcluster.cluster import LocalCluster
 from cilia.contracts.messages import Empty
 from cilia.contracts.node_config import Override
 from cilia.contracts.settings import Settings
-from cilia.localcluster.cluster import LocalCluster
 from laboratory.pool import Configuration
 from laboratory.traffic.attempts import reaches_tcp
 from laboratory.traffic.echo_servers import echoing

@@ -8,11 +8,11 @@ from itertools import product, starmap
 import pytest
 from msgspec.structs import replace
 
+from cilia.cli.localcluster.cluster import LocalCluster
+from cilia.cli.localcluster.machine import Machine
 from cilia.contracts.pod_pools import PoolChoice
 from cilia.contracts.services import SERVICES
 from cilia.contracts.workloads import Workload
-from cilia.localcluster.cluster import LocalCluster
-from cilia.localcluster.machine import Machine
 from laboratory.balancing.backends import Backends
 from laboratory.balancing.clients import ClientPath, Target, ask, distinct_flow
 from laboratory.balancing.control import Services, text_of
@@ -22,7 +22,7 @@ from laboratory.policies import Policies
 from laboratory.pool import Configuration, clear
 from laboratory.wait import wait_until
 from tests.cluster.workloads.site import Site, is_of
-from tests.unit.balancing.objects import CACHE_PORT, REDIRECT, pod_pool, redirect
+from tests.unit.model.balancing.objects import CACHE_PORT, REDIRECT, pod_pool, redirect
 
 pytestmark = pytest.mark.cluster
 

@@ -11,10 +11,10 @@ from itertools import product
 import pytest
 from msgspec.structs import replace
 
+from cilia.cli.localcluster.cluster import LocalCluster
+from cilia.cli.localcluster.machine import Machine
 from cilia.contracts.services import SERVICES
 from cilia.contracts.workloads import Workload
-from cilia.localcluster.cluster import LocalCluster
-from cilia.localcluster.machine import Machine
 from laboratory.balancing.backends import Backends
 from laboratory.balancing.clients import ANSWER_SECONDS, SILENCE_SECONDS, Target
 from laboratory.balancing.control import Services

@@ -11,14 +11,14 @@ from pathlib import Path
 from threading import Event
 from typing import NamedTuple
 
+from cilia.cli.localcluster.procfs import marked_pids
 from cilia.contracts.services import BACKENDS, SERVICES, BackendState
-from cilia.localcluster.procfs import marked_pids
-from cilia.proxy.runner_files import RECORD_FILE, RUNNER_MODULE
+from cilia.envoy.runner_files import RECORD_FILE, RUNNER_MODULE
 from laboratory.balancing.control import Services
 from laboratory.certificates import secret_manifest, self_signed
 from laboratory.policies import Policies
 from laboratory.wait import block_until
-from services.agent.lb.l2.election import ADVERT_TTL_SECONDS
+from services.agent.features.l2.election import ADVERT_TTL_SECONDS
 from tests.cluster.http.web import SECONDS, connect, status
 
 OBJECTS = Path(__file__).with_name("objects.yaml").read_text()

@@ -6,8 +6,8 @@ from types import SimpleNamespace
 
 import pytest
 
+from cilia.cli.localcluster.layout import netns_path
 from cilia.contracts.services import SERVICES
-from cilia.localcluster.layout import netns_path
 from laboratory.programs.envoy import grpcurl_path
 from laboratory.wait import block_until
 from tests.cluster.http.test_programs import run

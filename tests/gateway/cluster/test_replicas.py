@@ -7,8 +7,8 @@ from pathlib import Path
 
 import pytest
 
+from cilia.cli.localcluster.namespaces import ip
 from cilia.contracts.services import SERVICES
-from cilia.localcluster.namespaces import ip
 from laboratory.faults.etcd_backups import restore_snapshot
 from laboratory.wait import block_until
 from tests.cluster.http.web import serving

@@ -5,7 +5,7 @@ from random import Random
 import pytest
 
 from cilia.contracts.gateway_routes import Match, MatchType, NamedMatch
-from cilia.gateway.matching.decision import Request, decide
+from cilia.model.gateway.matching.decision import Request, decide
 from laboratory.gateway.random_routes import GATEWAY, generate, naive_match, random_request
 from laboratory.gateway.resolving import parts_of, resolve
 from tests.gateway.envoy.parts import listener, route, rule

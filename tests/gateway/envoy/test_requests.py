@@ -16,7 +16,7 @@ from grpclib.server import Server
 
 from cilia.contracts.gateway_routes import HeaderChanges, Match, MatchType
 from cilia.contracts.gateways import GatewayOptions
-from cilia.gateway.matching.paths import normalise_target, target_problem
+from cilia.model.gateway.matching.paths import normalise_target, target_problem
 from laboratory.programs.servers import free_port
 from tests.gateway.envoy.parts import backend, listener, route, rule
 from tests.proxy.resources.certificates import CA

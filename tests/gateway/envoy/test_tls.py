@@ -6,8 +6,8 @@ from cryptography.hazmat.primitives.asymmetric import rsa
 
 from cilia.contracts.gateway_routes import BackendTls
 from cilia.contracts.gateways import GatewayOptions
-from cilia.gateway.matching.decision import Request, decide
-from cilia.gateway.matching.hosts import MAX_LISTED_LISTENERS
+from cilia.model.gateway.matching.decision import Request, decide
+from cilia.model.gateway.matching.hosts import MAX_LISTED_LISTENERS
 from tests.gateway.envoy.parts import backend, listener, route, rule
 from tests.proxy.resources.certificates import CA, Authority, serving
 

@@ -18,16 +18,16 @@ from cilia.contracts.secrets import Secret, SecretsFetched
 from cilia.contracts.services import Backend, BackendKey, Service, ServicePort, ServiceType
 from cilia.contracts.subjects import Subjects
 from cilia.contracts.tables import Node, PodAddresses, PodKey
-from cilia.errors import Unavailable
+from cilia.runtime.errors import Unavailable
 from cilia.table.subscriber import TableSubscriber
 from laboratory.certificates import self_signed
 from laboratory.gateway.replica import local_pod
 from laboratory.wait import wait_until
-from services.agent.lb.balancer.directory import ServiceDirectory
-from services.agent.lb.balancer.eligibility import Place
-from services.agent.lb.gateway import subsystem
-from services.agent.pods.endpoint.store import Endpoints
-from services.agent.security.proxy.settings import ProxyConfig
+from services.agent.core.balancer.directory import ServiceDirectory
+from services.agent.core.balancer.eligibility import Place
+from services.agent.core.endpoint.store import Endpoints
+from services.agent.features.gateway import subsystem
+from services.agent.features.proxy.settings import ProxyConfig
 from tests.fakes.clock import end
 from tests.gateway.replica.clients import get, status_of
 from tests.gateway.replica.parts import BASE, WEB, listener

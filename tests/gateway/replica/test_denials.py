@@ -10,9 +10,9 @@ from msgspec.structs import replace
 
 from cilia.contracts.gateway_routes import BackendProtocol, Filters, RequestMirror, Upstream
 from cilia.contracts.gateways import ListenerProtocol
-from cilia.net.gateway_link import DeniedBackends
-from cilia.proxy.access_log import Action
-from cilia.proxy.gateway_log import parse_line
+from cilia.envoy.access_log import Action
+from cilia.envoy.gateway_link import DeniedBackends
+from cilia.envoy.gateway_log import parse_line
 from laboratory.certificates import self_signed
 from laboratory.wait import wait_until
 from tests.gateway.replica.clients import load

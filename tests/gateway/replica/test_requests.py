@@ -4,7 +4,7 @@ import aiohttp
 
 from cilia.contracts.gateway_routes import Upstream
 from cilia.contracts.gateways import PROBE_PORT
-from cilia.proxy.gateway_log import parse_line
+from cilia.envoy.gateway_log import parse_line
 from laboratory.wait import wait_until
 from services.gateway.resources.environment import safe_upgrades
 from tests.gateway.replica.clients import get, load, status_of

@@ -11,7 +11,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Final
 
-from cilia.errors import Failure
+from cilia.runtime.errors import Failure
 from laboratory.kubernetes.cluster import KubernetesCluster
 from tests.kubernetes.connectivity import world
 from tests.kubernetes.connectivity.agent import describe_features, standing_in

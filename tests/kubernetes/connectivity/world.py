@@ -7,8 +7,8 @@ from typing import Final
 
 import yaml
 
-from cilia.localcluster.external_host import ADDRESS, IPV6, PREFIX, PREFIX_IPV6
-from cilia.localcluster.namespaces import ip
+from cilia.cli.localcluster.external_host import ADDRESS, IPV6, PREFIX, PREFIX_IPV6
+from cilia.cli.localcluster.namespaces import ip
 from laboratory.certificates import secret_manifest
 from laboratory.kubernetes.cluster import KubernetesCluster
 from laboratory.kubernetes.daemon import Daemon

@@ -7,8 +7,8 @@ from typing import Any
 
 import yaml
 
-from cilia.commands.kubernetes.programs import NAMESPACE
-from cilia.commands.kubernetes.release import chart
+from cilia.cli.commands.kubernetes.programs import NAMESPACE
+from cilia.cli.commands.kubernetes.release import chart
 from laboratory.kubernetes.clients import Clients
 
 Json = dict[str, Any]

@@ -10,11 +10,11 @@ from contextlib import suppress
 from functools import partial
 from typing import NamedTuple
 
-from cilia.commands.kubernetes.programs import NAMESPACE
+from cilia.cli.commands.kubernetes.programs import NAMESPACE
 from cilia.contracts.ids import NodeName
 from cilia.contracts.kinds import KINDS
 from cilia.contracts.workloads import MACHINES, WORKLOADS, Machine, Workload, WorkloadKey
-from cilia.errors import Unavailable
+from cilia.runtime.errors import Unavailable
 from laboratory.bgp.manifests import advertisement, cluster_config, l2_policy, peer_config
 from laboratory.cluster_policies import cluster_policy
 from laboratory.kubernetes.agents import agent, register
@@ -34,7 +34,7 @@ from tests.kubernetes.installation.tokens import token_of
 from tests.services.kubernetes.issuers import running_issuer
 from tests.services.kubernetes.test_exports import ON, publish
 from tests.services.kubernetes.test_workloads import subscribed
-from tests.unit.egress import objects as egress
+from tests.unit.model.egress import objects as egress
 
 POLICY: Json = {"spec": {"endpointSelector": {}, "ingress": [{}]}}
 PORTS = [{"port": 80}]

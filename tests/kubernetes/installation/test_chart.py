@@ -10,13 +10,13 @@ import pytest
 import yaml
 
 from cilia import __version__
-from cilia.commands.kubernetes.release import chart
-from cilia.configuration.config import load, settings_of
+from cilia.cli.commands.kubernetes.release import chart
 from cilia.contracts.principals import ELECTED
+from cilia.runtime.configuration.config import load, settings_of
 from laboratory.errors import CommandFailed
 from laboratory.kubernetes.apiserver import ApiServer
-from services.agent.config import Config
-from services.agent.security.dns.settings import DnsConfig
+from services.agent.base.config import Config
+from services.agent.features.dns.settings import DnsConfig
 from services.policy.config import Config as PolicyConfig
 from tests.kubernetes.installation.chart import Json, containers, environment, helm, render, values
 
@@ -55,7 +55,7 @@ PROGRAMS = {
     "proxy/proxy": "services.proxy.__main__",
     "nats/issuer": "services.kubernetes.enrolment.__main__",
     "agent/enrolment": "services.kubernetes.enrolment.applicant",
-    "cleanup/teardown": "services.agent.teardown",
+    "cleanup/teardown": "services.agent.programs.teardown",
 }
 AGENTS = ["BPF", "DAC_OVERRIDE", "NET_ADMIN", "NET_BIND_SERVICE", "NET_RAW", "PERFMON", "SYS_ADMIN"]
 

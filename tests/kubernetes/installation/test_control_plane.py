@@ -11,13 +11,13 @@ import pytest
 from nats.aio.msg import Msg
 
 from cilia.bus import BusConfig, connect_bus
-from cilia.commands.kubernetes.programs import NAMESPACE
+from cilia.cli.commands.kubernetes.programs import NAMESPACE
 from cilia.contracts.ids import NodeName
 from cilia.contracts.keys import Keys
-from cilia.errors import Unavailable
-from cilia.kvstore import EtcdConfig, connect_kvstore
-from cilia.kvstore.errors import NotAuthorised
-from cilia.net.identify import identify
+from cilia.runtime.errors import Unavailable
+from cilia.runtime.net.identify import identify
+from cilia.store.kvstore import EtcdConfig, connect_kvstore
+from cilia.store.kvstore.errors import NotAuthorised
 from laboratory.kubernetes.apiserver import ApiServer
 from laboratory.programs.servers import free_port
 from laboratory.wait import block_until, wait_until

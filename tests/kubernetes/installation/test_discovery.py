@@ -2,9 +2,9 @@
 
 import pytest
 
-from cilia.configuration.config import load
+from cilia.runtime.configuration.config import load
 from laboratory.kubernetes.apiserver import ApiServer
-from services.agent.config import Config
+from services.agent.base.config import Config
 from tests.kubernetes.installation.chart import Json, containers, environment, helm, render, values
 
 

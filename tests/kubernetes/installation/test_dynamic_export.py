@@ -4,11 +4,11 @@ import json
 
 import pytest
 
-from cilia.configuration.config import load
-from cilia.hubble.dynamic_exports import find_exports, read_exports
+from cilia.flows.hubble.dynamic_exports import find_exports, read_exports
+from cilia.runtime.configuration.config import load
 from laboratory.errors import CommandFailed
 from laboratory.kubernetes.apiserver import ApiServer
-from services.agent.config import Config
+from services.agent.base.config import Config
 from tests.kubernetes.installation.chart import Json, containers, environment, render, values
 
 EXPORT = {"name": "a: {{b}}", "filePath": "/var/log/a/b.log", "fileMaxSizeMb": 1 << 20, "end": "2030-01-01T00:00:00Z"}

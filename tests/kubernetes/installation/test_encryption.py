@@ -2,7 +2,7 @@
 
 import pytest
 
-from cilia.configuration.config import load
+from cilia.runtime.configuration.config import load
 from laboratory.errors import CommandFailed
 from services.ipam.config import Config
 from tests.kubernetes.installation.chart import containers, environment, render, values

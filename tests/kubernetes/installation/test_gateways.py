@@ -6,11 +6,11 @@ from unittest.mock import AsyncMock
 
 import pytest
 
-from cilia.commands.kubernetes.programs import NAMESPACE
+from cilia.cli.commands.kubernetes.programs import NAMESPACE
 from cilia.contracts.gateways import GATEWAY_ANNOTATION
 from cilia.contracts.keys import Keys
 from cilia.contracts.kinds import KINDS
-from cilia.replica import editions
+from cilia.store.replica import editions
 from laboratory.errors import CommandFailed
 from laboratory.kubernetes.fake_api.objects import namespace
 from laboratory.kubernetes.gateway_api import OPEN, build, definition, gateway, ingress, route

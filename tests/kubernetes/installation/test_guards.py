@@ -2,8 +2,8 @@
 
 import pytest
 
-from cilia.commands.kubernetes.programs import NAMESPACE
-from cilia.commands.kubernetes.restore import RESTORED_ANNOTATION
+from cilia.cli.commands.kubernetes.programs import NAMESPACE
+from cilia.cli.commands.kubernetes.restore import RESTORED_ANNOTATION
 from laboratory.errors import CommandFailed
 from laboratory.kubernetes.apiserver import ApiServer
 from laboratory.wait import wait_until

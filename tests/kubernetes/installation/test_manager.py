@@ -7,11 +7,11 @@ from contextlib import ExitStack
 import msgspec
 import pytest
 
-from cilia.commands.kubernetes.programs import NAMESPACE
+from cilia.cli.commands.kubernetes.programs import NAMESPACE
 from cilia.contracts.keys import Keys
 from cilia.contracts.servers import SERVERS_CONFIG_MAP, SERVERS_FILE, Servers
-from cilia.errors import Unavailable
-from cilia.kvstore import EtcdConfig, connect_kvstore
+from cilia.runtime.errors import Unavailable
+from cilia.store.kvstore import EtcdConfig, connect_kvstore
 from laboratory.programs.servers import free_port
 from services.kubernetes.manager.rollouts import DESIRED_REPLICAS
 from tests.kubernetes.installation.chart import render

@@ -11,13 +11,13 @@ from urllib.request import ProxyHandler, build_opener
 import pytest
 
 from cilia.contracts.principals import Principal, Role
-from cilia.pki.authority import issue, make_authority
+from cilia.runtime.pki.authority import issue, make_authority
 from laboratory.errors import CommandFailed
 from laboratory.kubernetes.apiserver import ApiServer
 from laboratory.programs.servers import free_port
 from laboratory.wait import wait_until
 from tests.kubernetes.installation.chart import Json, containers, environment, render, values
-from tests.unit.diagnostics.test_metrics_tls import serving, settings_for
+from tests.unit.runtime.diagnostics.test_metrics_tls import serving, settings_for
 
 CLIENT = {"cert": {"secret": {"name": "scraper", "key": "tls.crt"}}, "keySecret": {"name": "scraper", "key": "tls.key"}}
 MUTUAL = {"enabled": True, "mtls": {"enabled": True, "name": "scrapers"}}

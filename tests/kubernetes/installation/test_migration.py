@@ -5,14 +5,14 @@ from importlib import import_module
 
 import pytest
 
+from cilia.cli.commands.kubernetes.programs import NAMESPACE
 from cilia.client.status.checks import check_control_plane
 from cilia.client.status.responses import StatusResponses
-from cilia.commands.kubernetes.programs import NAMESPACE
-from cilia.configuration.config import load, settings_of
 from cilia.contracts.messages import Empty
 from cilia.contracts.replicas import ReplicaStatus
-from cilia.errors import Unavailable
-from cilia.files.resources import EXAMPLES
+from cilia.runtime.configuration.config import load, settings_of
+from cilia.runtime.errors import Unavailable
+from cilia.runtime.files.resources import EXAMPLES
 from laboratory.kubernetes import gateway_api
 from laboratory.kubernetes.apiserver import ApiServer
 from laboratory.programs.services import Harness
@@ -24,7 +24,7 @@ from services.kubernetes.ignored import IgnoredObjects
 from tests.kubernetes.installation.chart import Json, containers, environment, render, values
 from tests.kubernetes.installation.test_chart import PROGRAMS
 from tests.services.conftest import servers, stage  # noqa: F401
-from tests.unit.commands.test_migrate_values import EVERYTHING, converted
+from tests.unit.cli.commands.test_migrate_values import EVERYTHING, converted
 
 KINDS = {"CiliumFuture": "v2alpha1", "CiliumEnvoyConfig": "v2", "CiliumNodeConfig": "v2", "CiliumEndpointSlice": "v2"}
 

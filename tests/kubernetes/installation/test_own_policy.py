@@ -1,7 +1,7 @@
 """The policy cilia-control-plane passes between the kubernetes component and Helm without a gap."""
 
-from cilia.commands.kubernetes.programs import NAMESPACE
-from cilia.configuration.config import load
+from cilia.cli.commands.kubernetes.programs import NAMESPACE
+from cilia.runtime.configuration.config import load
 from laboratory.kubernetes.apiserver import ApiServer
 from laboratory.wait import wait_until
 from services.kubernetes.api.client import connect_api

@@ -5,8 +5,8 @@ from pathlib import Path
 import pytest
 import yaml
 
-from cilia.commands.kubernetes.release import chart
-from cilia.configuration.config import load
+from cilia.cli.commands.kubernetes.release import chart
+from cilia.runtime.configuration.config import load
 from services.kubernetes.config import Config, UnmanagedPodsConfig
 from tests.kubernetes.installation.chart import containers, environment, helm, render, values
 from tools.tree import ROOT

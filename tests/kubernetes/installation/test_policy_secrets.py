@@ -5,7 +5,7 @@ import json
 
 import pytest
 
-from cilia.commands.kubernetes.programs import NAMESPACE
+from cilia.cli.commands.kubernetes.programs import NAMESPACE
 from laboratory.errors import CommandFailed
 from laboratory.wait import wait_until
 from services.kubernetes.api.client import connect_api

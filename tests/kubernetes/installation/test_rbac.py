@@ -9,7 +9,7 @@ from typing import NamedTuple
 
 import pytest
 
-from cilia.commands.kubernetes.programs import NAMESPACE
+from cilia.cli.commands.kubernetes.programs import NAMESPACE
 from laboratory.kubernetes.apiserver import ApiServer
 from laboratory.kubernetes.gateway_api import definition
 from laboratory.programs.services import Harness

@@ -3,9 +3,9 @@
 import json
 import random
 
-from cilia.commands.kubernetes.programs import NAMESPACE
-from cilia.configuration.config import load
+from cilia.cli.commands.kubernetes.programs import NAMESPACE
 from cilia.contracts.saved_state import Reached
+from cilia.runtime.configuration.config import load
 from laboratory.kubernetes.apiserver import ApiServer
 from services.hubble.config import Config as HubbleConfig
 from services.kubernetes.api.client import connect_api

@@ -5,7 +5,7 @@ from pathlib import Path
 
 import pytest
 
-from cilia.configuration.config import load, settings_of
+from cilia.runtime.configuration.config import load, settings_of
 from services.control_plane.settings import read_plan
 from tests.kubernetes.installation.chart import containers, environment, render, values
 from tests.kubernetes.installation.test_chart import EVERYTHING

@@ -7,13 +7,13 @@ from pathlib import Path
 import pytest
 import yaml
 
-from cilia.commands.kubernetes.release import chart
-from cilia.configuration.config import load
-from cilia.text.lists import parse_list
-from cilia.text.yaml_writer import write_yaml
+from cilia.cli.commands.kubernetes.release import chart
+from cilia.runtime.configuration.config import load
+from cilia.runtime.text.lists import parse_list
+from cilia.runtime.text.yaml_writer import write_yaml
 from laboratory.errors import CommandFailed
 from laboratory.kubernetes.apiserver import ApiServer
-from services.agent.config import Config
+from services.agent.base.config import Config
 from services.control_plane.settings import read_plan
 from tests.kubernetes.installation.chart import Json, containers, environment, render, values
 

@@ -1,6 +1,6 @@
 """Requests service account tokens for pods, as a kubelet does."""
 
-from cilia.commands.kubernetes.programs import NAMESPACE
+from cilia.cli.commands.kubernetes.programs import NAMESPACE
 from laboratory.kubernetes.apiserver import ApiServer
 
 

@@ -9,7 +9,7 @@ import secrets
 from collections import Counter
 from typing import Final
 
-from cilia.localcluster.machine import Machine
+from cilia.cli.localcluster.machine import Machine
 from laboratory.kubernetes.cluster import KubernetesCluster
 from laboratory.wait import block_until
 from tests.kubernetes.kubeadm.probe import Probe

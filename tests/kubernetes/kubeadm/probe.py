@@ -9,8 +9,8 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, suppress
 from typing import Final
 
-from cilia.localcluster.machine import Machine
-from cilia.reach.sockets import listen
+from cilia.cli.localcluster.machine import Machine
+from cilia.kernel.reach.sockets import listen
 from tests.kubernetes.scenarios.traffic import ANSWER_SECONDS, fetch
 
 INTERVAL_SECONDS: Final = 0.25

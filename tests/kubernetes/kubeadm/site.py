@@ -8,9 +8,9 @@ from typing import Final
 
 import msgspec
 
+from cilia.cli.localcluster.encryption import require_wireguard, wireguard_environment
 from cilia.contracts.encryption import Phase
 from cilia.contracts.servers import SERVERS_CONFIG_MAP, SERVERS_FILE, Servers
-from cilia.localcluster.encryption import require_wireguard, wireguard_environment
 from laboratory.kubernetes.kubeadm import KubeadmCluster
 from laboratory.kubernetes.node import Node
 from tests.kubernetes.images import build_store, load_images

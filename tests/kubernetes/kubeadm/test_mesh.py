@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from cilia.localcluster.underlay import plug_trunk
+from cilia.cli.localcluster.underlay import plug_trunk
 from tests.kubernetes.kubeadm.application import Application
 from tests.kubernetes.kubeadm.site import ON_WORKERS, Site, poll, remote_of
 

@@ -6,8 +6,8 @@ from collections.abc import Callable, Iterator
 
 import pytest
 
-from cilia.localcluster.external_host import external_host_of
-from cilia.localcluster.machine import Machine
+from cilia.cli.localcluster.external_host import external_host_of
+from cilia.cli.localcluster.machine import Machine
 from laboratory.kubernetes.cluster import KubernetesCluster
 from tests.kubernetes.scenarios.installation import Installation
 from tests.kubernetes.scenarios.namespace import Namespace

@@ -8,8 +8,8 @@ from contextlib import contextmanager
 
 import pytest
 
-from cilia.localcluster.layout import HUB_ADDRESS
-from cilia.localcluster.machine import Machine
+from cilia.cli.localcluster.layout import HUB_ADDRESS
+from cilia.cli.localcluster.machine import Machine
 from laboratory.kubernetes.cluster import KubernetesCluster
 from laboratory.kubernetes.control_plane import PORT
 from laboratory.kubernetes.moving_server import moving_server

@@ -4,8 +4,8 @@ from pathlib import Path
 
 import pytest
 
-from cilia.localcluster.layout import UNDERLAY_PREFIX
-from cilia.localcluster.namespaces import ip
+from cilia.cli.localcluster.layout import UNDERLAY_PREFIX
+from cilia.cli.localcluster.namespaces import ip
 from laboratory.kubernetes.cluster import KubernetesCluster
 from laboratory.kubernetes.control_plane import PORT, SERVICE_ADDRESS, SPARE_ADDRESS, URL
 from laboratory.wait import block_until

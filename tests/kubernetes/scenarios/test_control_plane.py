@@ -5,7 +5,7 @@ from contextlib import suppress
 
 import pytest
 
-from cilia.localcluster.machine import Machine
+from cilia.cli.localcluster.machine import Machine
 from laboratory.errors import CommandFailed
 from laboratory.wait import block_until
 from tests.kubernetes.scenarios.installation import COMPONENT, Installation

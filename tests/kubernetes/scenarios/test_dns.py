@@ -11,8 +11,8 @@ import dns.rcode
 import pytest
 import yaml
 
-from cilia.dns.files import PROXY_DEVICE
-from cilia.localcluster.machine import Machine
+from cilia.cli.localcluster.machine import Machine
+from cilia.model.dns.files import PROXY_DEVICE
 from laboratory.dns.servers import find_coredns
 from laboratory.kubernetes.cluster import KubernetesCluster
 from laboratory.kubernetes.node import DNS

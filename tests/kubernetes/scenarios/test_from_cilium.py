@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from cilia.localcluster.external_host import external_host_of
+from cilia.cli.localcluster.external_host import external_host_of
 from laboratory.cilium.chart import NAMESPACE, install_cilium
 from laboratory.wait import block_until
 from tests.kubernetes.scenarios.installation import Installation

@@ -5,7 +5,7 @@ The tests are consecutive steps, because turning the firewall on or off replaces
 
 import pytest
 
-from cilia.localcluster.external_host import external_host_of, host_of
+from cilia.cli.localcluster.external_host import external_host_of, host_of
 from laboratory.wait import block_until
 from tests.cluster.host_firewall.scene import KIND, host_policy, rule
 from tests.kubernetes.scenarios.installation import COMPONENT, Installation

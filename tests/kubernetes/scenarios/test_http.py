@@ -2,7 +2,7 @@
 
 import pytest
 
-from cilia.proxy.files import PROXY_DEVICE
+from cilia.model.http.files import PROXY_DEVICE
 from laboratory.wait import block_until
 from tests.cluster.http.web import PUBLIC, assert_filtered, no_failed_request, serving, status
 from tests.kubernetes.scenarios.manifests import manifest, pod

@@ -15,8 +15,8 @@ from urllib.parse import urlencode, urlsplit
 
 import pytest
 
-from cilia.localcluster.layout import netns_path
-from cilia.net.netns import inside
+from cilia.cli.localcluster.layout import netns_path
+from cilia.runtime.net.netns import inside
 from laboratory.hubble_client import open_client
 from laboratory.kubernetes.cluster import KubernetesCluster
 from laboratory.wait import block_until

@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from cilia.pki.authority import key_id, read_certificate
+from cilia.runtime.pki.authority import key_id, read_certificate
 from laboratory.errors import CommandFailed
 from laboratory.kubernetes.cluster import KubernetesCluster
 from laboratory.wait import block_until

@@ -3,7 +3,7 @@
 import json
 from collections.abc import Callable
 
-from cilia.localcluster.machine import Machine
+from cilia.cli.localcluster.machine import Machine
 from laboratory.kubernetes.cluster import KubernetesCluster
 from laboratory.kubernetes.node import STATIC_PODS
 from laboratory.wait import block_until

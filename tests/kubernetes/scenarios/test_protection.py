@@ -11,9 +11,9 @@ from pathlib import Path
 import pytest
 import yaml
 
+from cilia.cli.localcluster.layout import netns_path
 from cilia.contracts.ids import history_of
 from cilia.contracts.principals import ELECTED
-from cilia.localcluster.layout import netns_path
 from laboratory.programs.nginx import nginx_command
 from laboratory.runtimes.image import archive, pack_image
 from laboratory.wait import block_until

@@ -4,7 +4,7 @@ from pathlib import Path
 
 import pytest
 
-from cilia.commands.kubernetes.objects import CONTROL_PLANE
+from cilia.cli.commands.kubernetes.objects import CONTROL_PLANE
 from laboratory.kubernetes.cluster import KubernetesCluster
 from laboratory.programs.former_tree import former_tree
 from laboratory.wait import block_until

@@ -4,7 +4,7 @@ from collections.abc import Callable, Iterator
 
 import pytest
 
-from cilia.localcluster.machine import Machine
+from cilia.cli.localcluster.machine import Machine
 from laboratory.kubernetes.cluster import KubernetesCluster
 from laboratory.wait import block_until
 from tests.kubernetes.scenarios.manifests import (

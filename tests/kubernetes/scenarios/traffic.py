@@ -11,8 +11,8 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
 from typing import Final
 
-from cilia.localcluster.machine import Machine
-from cilia.localcluster.traffic import http_get
+from cilia.cli.localcluster.machine import Machine
+from cilia.cli.localcluster.traffic import http_get
 from laboratory.kubernetes.cluster import KubernetesCluster
 from laboratory.kubernetes.control_plane import SERVICE_ADDRESS
 from laboratory.kubernetes.node import Node

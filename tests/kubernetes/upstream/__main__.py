@@ -3,7 +3,7 @@
 import argparse
 import sys
 
-from cilia.errors import Failure
+from cilia.runtime.errors import Failure
 from laboratory.kubernetes.cluster import NAME, KubernetesCluster
 from tests.kubernetes.upstream.conformance import AT_ONCE, check_conformance
 

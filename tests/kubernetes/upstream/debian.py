@@ -4,7 +4,7 @@ import subprocess
 from pathlib import Path
 from typing import Final
 
-from cilia.errors import Failure
+from cilia.runtime.errors import Failure
 
 ARCHIVE: Final = "[signed-by=/usr/share/keyrings/debian-archive-keyring.gpg] http://deb.debian.org/debian bookworm main"
 

@@ -10,9 +10,9 @@ import subprocess
 from contextlib import ExitStack
 
 from cilia.contracts.layer7 import HttpRule, Layer7, Layer7Rule, Unmatched
-from cilia.net.netns import inside, new_netns
-from cilia.proxy.access_log import parse_line
-from cilia.proxy.files import ACCESS_LOG, Listener, ProxySettings
+from cilia.envoy.access_log import parse_line
+from cilia.model.http.files import ACCESS_LOG, Listener, ProxySettings
+from cilia.runtime.net.netns import inside, new_netns
 from laboratory.programs.envoy import envoy_path
 from laboratory.wait import block_until
 from services.proxy.library import LIBRARY

@@ -1,4 +1,4 @@
-"""cilia.proxy.matching and Envoy agree on random rules and requests."""
+"""cilia.model.http.matching and Envoy agree on random rules and requests."""
 
 import random
 from collections import Counter
@@ -6,9 +6,9 @@ from collections import Counter
 from cilia.contracts.explanations import RulePath
 from cilia.contracts.http_requests import HttpRequest
 from cilia.contracts.layer7 import HeaderMatch, HeaderMismatch, HttpRule, Layer7, Layer7Rule, SecretRef, Unmatched
-from cilia.policy.explain.requests import evaluate_request, header_value
-from cilia.proxy.matching import Request, match_request, normalise_path
-from cilia.proxy.paths import path_problem
+from cilia.model.http.matching import Request, match_request, normalise_path
+from cilia.model.http.paths import path_problem
+from cilia.model.policy.explain.requests import evaluate_request, header_value
 from tests.proxy.resources.certificates import CA, context, serving
 from tests.proxy.resources.peers import status
 from tests.proxy.resources.rig import SERVER, allow

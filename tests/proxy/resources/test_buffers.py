@@ -5,9 +5,9 @@ from contextlib import ExitStack
 import pytest
 
 from cilia.contracts.layer7 import Layer7Rule
-from cilia.net.readiness import writable
+from cilia.runtime.net.readiness import writable
 from laboratory.wait import block_until
-from services.agent.monitoring.flows.http.connections import exceeded_limit
+from services.agent.core.flows.http.connections import exceeded_limit
 from tests.proxy.resources.peers import accept, read_until, request, status
 from tests.proxy.resources.rig import allow
 

@@ -13,7 +13,7 @@ from websockets.sync.client import connect
 from websockets.sync.server import serve
 
 from cilia.contracts.layer7 import HttpRule, Layer7Rule, Unmatched
-from cilia.net.netns import inside
+from cilia.runtime.net.netns import inside
 from laboratory.programs.envoy import grpcurl_path
 from laboratory.programs.nginx import nginx_command
 from laboratory.wait import block_until

@@ -8,7 +8,7 @@ from contextlib import suppress
 
 import grpc
 
-from cilia.xds.schema import DeltaDiscoveryRequest, DeltaDiscoveryResponse
+from cilia.envoy.xds.schema import DeltaDiscoveryRequest, DeltaDiscoveryResponse
 from services.proxy.resources import CLUSTER, LISTENER, ROUTES, SECRET, pack
 
 TYPES = (SECRET, CLUSTER, LISTENER, ROUTES)

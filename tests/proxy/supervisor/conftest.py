@@ -2,7 +2,7 @@ from contextlib import ExitStack, closing
 
 import pytest
 
-from cilia.datapath.objects import LoadOptions, load
+from cilia.kernel.datapath.objects import LoadOptions, load
 from tests.bpf.conftest import pins  # noqa: F401
 from tests.proxy.supervisor.node import Node
 from tools.build import compile_bpf

@@ -19,13 +19,21 @@ from cilia.abi import maps
 from cilia.abi.enums import ProxyRule
 from cilia.abi.structs import HandshakeKey
 from cilia.contracts.layer7 import HttpRule, Layer7, Layer7Rule, Unmatched
-from cilia.datapath.maps import Map
-from cilia.datapath.objects import OBJECTS_DIR, LoadOptions, load
-from cilia.files.disk import replace_file
-from cilia.net.netns import inside, new_netns
-from cilia.net.proxy_link import FAMILIES
-from cilia.proxy.files import CONTROL_SOCKET, PROXY_DEVICE, STATE_FILE, Listener, ProxySettings, ProxyState, ProxyStatus
-from cilia.proxy.processes import MAX_ENVOYS, kill_envoys, read_record
+from cilia.envoy.processes import MAX_ENVOYS, kill_envoys, read_record
+from cilia.kernel.datapath.maps import Map
+from cilia.kernel.datapath.objects import OBJECTS_DIR, LoadOptions, load
+from cilia.kernel.proxy_link import FAMILIES
+from cilia.model.http.files import (
+    CONTROL_SOCKET,
+    PROXY_DEVICE,
+    STATE_FILE,
+    Listener,
+    ProxySettings,
+    ProxyState,
+    ProxyStatus,
+)
+from cilia.runtime.files.disk import replace_file
+from cilia.runtime.net.netns import inside, new_netns
 from laboratory.programs.envoy import envoy_path
 from laboratory.wait import block_until
 from services.proxy.steering import PRIVATE_MAPS

@@ -12,12 +12,12 @@ from h2.events import StreamReset
 
 from cilia.abi import maps
 from cilia.abi.structs import ProxyUser
-from cilia.datapath.maps import Map
-from cilia.net.readiness import readable
-from cilia.proxy.files import ACCESS_LOG
+from cilia.kernel.datapath.maps import Map
+from cilia.model.http.files import ACCESS_LOG
+from cilia.runtime.net.readiness import readable
 from laboratory.wait import block_until
-from services.agent.monitoring.flows.http.connections import exceeded_limit
-from services.agent.monitoring.flows.http.groups import group_lines
+from services.agent.core.flows.http.connections import exceeded_limit
+from services.agent.core.flows.http.groups import group_lines
 from services.proxy.move_table import pack_address
 from tests.proxy.resources.peers import ask
 from tests.proxy.supervisor.node import CLIENT, FIRST, get, listener

@@ -13,7 +13,7 @@ from cilia.abi import maps
 from cilia.abi.enums import MoveState
 from cilia.abi.structs import Move
 from cilia.contracts.layer7 import Layer7Rule
-from cilia.datapath.maps import Map
+from cilia.kernel.datapath.maps import Map
 from laboratory.wait import block_until
 from services.proxy.move_table import describe_ends, move_key
 from services.proxy.process import EnvoyProcess

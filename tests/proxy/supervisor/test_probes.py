@@ -5,7 +5,7 @@ import subprocess
 
 import pytest
 
-from cilia.net.netns import inside
+from cilia.runtime.net.netns import inside
 from tests.proxy.supervisor.node import FIRST, SERVER, ip, listener
 
 

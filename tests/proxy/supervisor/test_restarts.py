@@ -9,8 +9,8 @@ from contextlib import closing, contextmanager
 
 import pytest
 
-from cilia.proxy.files import PROXY_DEVICE, STATE_FILE
-from cilia.proxy.processes import LOOKUP_PIN, read_birth
+from cilia.envoy.processes import LOOKUP_PIN, read_birth
+from cilia.model.http.files import PROXY_DEVICE, STATE_FILE
 from laboratory.programs.envoy import envoy_path
 from laboratory.wait import block_until
 from tests.proxy.supervisor.node import SECOND, get, ip, listener

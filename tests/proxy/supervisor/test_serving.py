@@ -11,9 +11,9 @@ import pytest
 from cilia.abi import maps
 from cilia.abi.enums import ProxyLink
 from cilia.contracts.layer7 import Unmatched
-from cilia.net.netns import inside
-from cilia.proxy.files import ACCESS_LOG, PROXY_DEVICE
-from cilia.proxy.processes import LOOKUP_PIN
+from cilia.envoy.processes import LOOKUP_PIN
+from cilia.model.http.files import ACCESS_LOG, PROXY_DEVICE
+from cilia.runtime.net.netns import inside
 from laboratory.programs.envoy import ENVOY_VERSION
 from laboratory.wait import block_until
 from services.proxy.configuration import FIRST_PORT

@@ -11,8 +11,8 @@ from h2.config import H2Configuration
 from h2.connection import H2Connection
 
 from cilia.contracts.layer7 import HeaderMatch, Layer7, Layer7Rule, SecretRef, Unmatched
-from cilia.net.netns import inside
-from cilia.proxy.files import Listener
+from cilia.model.http.files import Listener
+from cilia.runtime.net.netns import inside
 from laboratory.wait import block_until
 from tests.proxy.resources.certificates import CA, Authority, context, handshake, serving
 from tests.proxy.resources.peers import accept, read_until, request

@@ -9,9 +9,9 @@ import pytest
 from cilia.bus import BusConfig
 from cilia.contracts.principals import Principal, Role
 from cilia.contracts.servers import Servers
-from cilia.files.disk import replace_file
-from cilia.kvstore import EtcdConfig
-from cilia.pki.authority import issue, make_authority
+from cilia.runtime.files.disk import replace_file
+from cilia.runtime.pki.authority import issue, make_authority
+from cilia.store.kvstore import EtcdConfig
 from laboratory.programs.servers import start_etcd, start_nats
 
 

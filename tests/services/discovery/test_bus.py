@@ -6,7 +6,7 @@ import pytest
 from msgspec.structs import replace
 
 from cilia.bus import BusConfig, connect_bus, open_bus
-from cilia.errors import Unavailable
+from cilia.runtime.errors import Unavailable
 from laboratory.programs.servers import free_port
 from laboratory.wait import wait_until
 

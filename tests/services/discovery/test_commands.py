@@ -5,10 +5,10 @@ from argparse import Namespace
 
 import pytest
 
-from cilia.commands.session import open_session
+from cilia.cli.commands.session import open_session
 from cilia.contracts.servers import Servers
 from laboratory.wait import wait_until
-from tests.unit.commands.kubernetes.conftest import Kubernetes
+from tests.unit.cli.commands.kubernetes.conftest import Kubernetes
 
 ARGUMENTS = Namespace(cluster="k8s", nats=None, tls=None, connect_seconds=30)
 
@@ -19,8 +19,8 @@ def kubernetes(site, monkeypatch):
     files = {path.name: path.read_bytes() for path in site.tls.iterdir()} | {"cluster": b"local", "nats": url.encode()}
     secret = {name: base64.b64encode(data).decode() for name, data in files.items()}
     fake = Kubernetes(secrets={"cilia-admin": secret}, servers=Servers(epoch="a", nats=(url,)))
-    monkeypatch.setattr("cilia.commands.kubernetes.programs.subprocess.run", fake.run)
-    monkeypatch.setattr("cilia.commands.kubernetes.access.REFRESH_SECONDS", 0.01)
+    monkeypatch.setattr("cilia.cli.commands.kubernetes.programs.subprocess.run", fake.run)
+    monkeypatch.setattr("cilia.cli.commands.kubernetes.access.REFRESH_SECONDS", 0.01)
     return fake
 
 

@@ -11,7 +11,7 @@ import pytest
 from cilia.bus import connect_bus
 from cilia.contracts.messages import Empty
 from cilia.contracts.replicas import REPLICA_STATUS
-from cilia.errors import Unavailable
+from cilia.runtime.errors import Unavailable
 from laboratory.programs.servers import free_port
 from laboratory.wait import wait_until
 

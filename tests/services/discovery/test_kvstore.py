@@ -5,12 +5,12 @@ from contextlib import aclosing
 import pytest
 from msgspec.structs import replace
 
-from cilia.configuration.servers_file import ServersFile
-from cilia.errors import Unavailable
-from cilia.kvstore import connect_kvstore
-from cilia.kvstore.channel import Channel
-from cilia.kvstore.errors import KvstoreError
-from cilia.kvstore.schema import message
+from cilia.runtime.configuration.servers_file import ServersFile
+from cilia.runtime.errors import Unavailable
+from cilia.store.kvstore import connect_kvstore
+from cilia.store.kvstore.channel import Channel
+from cilia.store.kvstore.errors import KvstoreError
+from cilia.store.kvstore.schema import message
 from laboratory.programs import servers
 from laboratory.wait import wait_until
 

@@ -14,10 +14,10 @@ from cilia.contracts.keys import Keys
 from cilia.contracts.messages import Empty
 from cilia.contracts.policies import ApplyPolicies, PoliciesChanged
 from cilia.contracts.replicas import ReplicaStatus
-from cilia.kvstore import Txn, connect_kvstore
-from cilia.replica import saving
-from cilia.replica.marks import Step, put_mark
-from cilia.replica.rebuild import begin_recovery
+from cilia.store.kvstore import Txn, connect_kvstore
+from cilia.store.replica import saving
+from cilia.store.replica.marks import Step, put_mark
+from cilia.store.replica.rebuild import begin_recovery
 from laboratory.kubernetes.fake_api.server import start_double
 from laboratory.programs.services import Harness
 from laboratory.requests import ask

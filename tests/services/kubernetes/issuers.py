@@ -11,9 +11,9 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from cilia.bus import BusConfig, connect_bus
-from cilia.errors import Unavailable
-from cilia.net.identify import identify
-from cilia.pki.directory import NATS_CONFIG
+from cilia.runtime.errors import Unavailable
+from cilia.runtime.net.identify import identify
+from cilia.runtime.pki.directory import NATS_CONFIG
 from laboratory.programs.servers import Server, free_port, start_nats
 from laboratory.wait import wait_until
 from services.kubernetes.api.config import ApiConfig

@@ -11,7 +11,7 @@ from cilia.contracts.migration import KUBERNETES_CILIUM_ENDPOINT, NETWORK_LABEL,
 from cilia.contracts.replicas import REPLICA_STATUS
 from cilia.contracts.tables import ENDPOINTS, IDENTITIES, NODES, STALE_NODES
 from cilia.contracts.workloads import MACHINES
-from cilia.errors import Refused, Unavailable
+from cilia.runtime.errors import Refused, Unavailable
 from laboratory.kubernetes.agents import register
 from laboratory.kubernetes.fake_api.objects import namespace, node, pod
 from laboratory.wait import wait_until

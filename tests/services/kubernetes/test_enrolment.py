@@ -17,17 +17,17 @@ from aiohttp import web
 from cilia.bus import BusConfig
 from cilia.contracts.ids import NodeName
 from cilia.contracts.servers import Servers
-from cilia.errors import Unavailable
-from cilia.files.disk import replace_file
-from cilia.net.identify import identify
-from cilia.net.readiness import readable
-from cilia.process.lifecycle import supervise
-from cilia.relay.live import in_background
+from cilia.flows.relay.live import in_background
+from cilia.runtime.errors import Unavailable
+from cilia.runtime.files.disk import replace_file
+from cilia.runtime.net.identify import identify
+from cilia.runtime.net.readiness import readable
+from cilia.runtime.process.lifecycle import supervise
 from laboratory.kubernetes.fake_api.objects import node
 from laboratory.kubernetes.fake_api.server import Call, FakeApiServer
 from laboratory.wait import wait_until
-from services.agent.config import Config as AgentConfig
-from services.agent.security.enrolment import EnrolmentSubsystem
+from services.agent.base.config import Config as AgentConfig
+from services.agent.features.enrolment import EnrolmentSubsystem
 from services.kubernetes.enrolment import applicant
 from services.kubernetes.enrolment.requests import NODE_NAME
 from tests.fakes.clock import end
@@ -94,7 +94,7 @@ async def test_agent_turns_to_a_new_issuer_without_waiting_for_a_hung_one(
     def publish(address: str) -> None:
         replace_file(tmp_path / "servers.json", msgspec.json.encode(Servers(epoch="a", issuers=(address,))))
 
-    monkeypatch.setattr("cilia.pki.applicant.REQUEST_SECONDS", 3600)
+    monkeypatch.setattr("cilia.runtime.pki.applicant.REQUEST_SECONDS", 3600)
     proof, tls = (await issuer.enrol(tmp_path / "node", "node2")).parent, tmp_path / "fresh"
     nats = BusConfig(servers_file=tmp_path / "servers.json", tls=tls)
     config = AgentConfig(node=NodeName("node2"), ipv4="192.0.2.2", nats=nats, enrolment_directory=proof)

@@ -8,7 +8,7 @@ from cilia.contracts.ipam import Registered, RegisterNode, UnregisterNode
 from cilia.contracts.labels import workload
 from cilia.contracts.messages import Revised
 from cilia.contracts.tables import Endpoint
-from cilia.errors import Refused, Unavailable
+from cilia.runtime.errors import Refused, Unavailable
 from laboratory.kubernetes.agents import register
 from laboratory.kubernetes.fake_api.objects import node, pod
 from laboratory.kubernetes.fake_api.server import FakeApiServer

@@ -8,7 +8,7 @@ from cilia.contracts.ipam import LabelNode, UnregisterNode
 from cilia.contracts.keys import Keys
 from cilia.contracts.messages import Revised
 from cilia.contracts.node_labels import NodeLabels
-from cilia.errors import Refused
+from cilia.runtime.errors import Refused
 from laboratory.kubernetes.agents import register
 from laboratory.kubernetes.fake_api.objects import node
 from laboratory.kubernetes.fake_api.server import FakeApiServer

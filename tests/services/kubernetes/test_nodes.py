@@ -7,8 +7,8 @@ from cilia.contracts.agent import AgentState
 from cilia.contracts.ids import NodeName
 from cilia.contracts.ipam import Registered, RegisterNode
 from cilia.contracts.keys import Keys
-from cilia.errors import Refused
-from cilia.replica.rebuild import begin_recovery, read_history
+from cilia.runtime.errors import Refused
+from cilia.store.replica.rebuild import begin_recovery, read_history
 from laboratory.kubernetes.agents import STALE, agent, register
 from laboratory.kubernetes.fake_api.objects import node
 from laboratory.kubernetes.fake_api.server import Call, FakeApiServer

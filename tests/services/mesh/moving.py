@@ -11,7 +11,7 @@ from typing import Any
 import msgspec
 
 from cilia.bus import Bus, BusConfig, connect_bus
-from cilia.concurrency.cancellation import cancel_all
+from cilia.cli.localcluster.credentials import make_credentials
 from cilia.contracts.identities import Numbering
 from cilia.contracts.ids import EndpointId, Identity, NodeName
 from cilia.contracts.keys import Keys
@@ -21,10 +21,10 @@ from cilia.contracts.messages import Empty
 from cilia.contracts.servers import Servers
 from cilia.contracts.services import BACKENDS, SERVICES
 from cilia.contracts.tables import Endpoint, Node
-from cilia.kvstore import Etcd, EtcdConfig, connect_kvstore
-from cilia.localcluster.credentials import make_credentials
-from cilia.replica.marks import Marks
-from cilia.replica.rebuild import begin_recovery
+from cilia.runtime.concurrency.cancellation import cancel_all
+from cilia.store.kvstore import Etcd, EtcdConfig, connect_kvstore
+from cilia.store.replica.marks import Marks
+from cilia.store.replica.rebuild import begin_recovery
 from cilia.table.publisher import TablePublisher
 from laboratory.programs.secured import as_client_of_etcd, start_secure_etcd
 from laboratory.programs.servers import free_port, start_nats

@@ -13,7 +13,7 @@ from pathlib import Path
 import pytest
 
 from cilia.contracts.mesh import Reach
-from cilia.kvstore import EtcdConfig, connect_kvstore
+from cilia.store.kvstore import EtcdConfig, connect_kvstore
 from laboratory.faults.link import Link, linked
 from laboratory.programs.servers import Server, start_etcd
 from laboratory.programs.services import Harness

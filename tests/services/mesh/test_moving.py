@@ -6,10 +6,10 @@ from pathlib import Path
 
 import pytest
 
-from cilia.commands.mesh.findings import compare_clusters
+from cilia.cli.commands.mesh.findings import compare_clusters
 from cilia.contracts.mesh_service import Counts
-from cilia.kvstore import Txn
-from cilia.replica.marks import Step, put_mark
+from cilia.store.kvstore import Txn
+from cilia.store.replica.marks import Step, put_mark
 from laboratory.wait import wait_until
 from services.mesh.gateway.presence import claim_generation
 from services.mesh.imports.follower import NO_HEARTBEAT

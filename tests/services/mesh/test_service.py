@@ -10,7 +10,7 @@ from cilia.contracts.mesh_service import Connect, Counts, Disconnect, MeshReport
 from cilia.contracts.messages import Empty
 from cilia.contracts.services import BACKENDS, SERVICES
 from cilia.contracts.tables import ONE_SHARD
-from cilia.errors import Refused
+from cilia.runtime.errors import Refused
 from cilia.table.publisher import TablePublisher
 from cilia.table.subscriber import TableSubscriber
 from laboratory.programs.services import Harness

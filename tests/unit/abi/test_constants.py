@@ -10,7 +10,7 @@ from cilia.abi.enums import Identity, IdentityScope, PeerSet, PolicyLimit, Polic
 from cilia.contracts import identities
 from cilia.contracts.identities import Reserved
 from cilia.contracts.tables import EVERY_POD
-from cilia.policy.engine import mapstate, port_ranges
+from cilia.model.policy.engine import mapstate, port_ranges
 
 
 @pytest.mark.parametrize("identity", [one for one in Identity if one < Identity.ALLOCATED])

@@ -7,7 +7,7 @@ from typing import Any, cast
 
 from cilia.bus import Bus
 from cilia.contracts.subjects import Subjects
-from cilia.errors import Unavailable
+from cilia.runtime.errors import Unavailable
 from tests.fakes.clock import now
 
 Answer = Callable[[Any], Any]

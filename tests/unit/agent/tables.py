@@ -4,9 +4,9 @@ import asyncio
 from collections.abc import AsyncIterator, Callable, Iterable, Mapping
 from typing import Generic, TypeVar, cast
 
-from cilia.concurrency.notify import Broadcast
 from cilia.contracts.ids import history_of
 from cilia.contracts.tables import ONE_SHARD
+from cilia.runtime.concurrency.notify import Broadcast
 from cilia.table.shard import Change
 from cilia.table.subscriber import TableSubscriber
 

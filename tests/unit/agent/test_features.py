@@ -5,10 +5,10 @@ from contextlib import AsyncExitStack
 import pytest
 
 from cilia.contracts.agent import AgentStatus
-from cilia.diagnostics.metrics import Metrics
+from cilia.runtime.diagnostics.metrics import Metrics
 from laboratory.simulation.kernel.node import MemoryNode
 from services.agent.__main__ import open_subsystems
-from services.agent.config import Config
+from services.agent.base.config import Config
 from tests.fakes.bus import Broker
 
 

@@ -13,9 +13,9 @@ sys.modules["nats.aio.transport"].aiohttp.ClientSession  # WebSocket URLs can st
 sys.exit(", ".join(sorted(found)))
 """
 FORBIDDEN = (
-    "cilia.commands",
-    "cilia.kvstore",
-    "cilia.policy",
+    "cilia.cli.commands",
+    "cilia.store.kvstore",
+    "cilia.model.policy",
     "laboratory",
     "aiohttp",
     "cffi",  # at run time the compiled binding needs _cffi_backend alone

@@ -10,12 +10,12 @@ import msgspec
 import pytest
 
 from cilia.bus.payload import PATIENCE, patience_of, with_patience
+from cilia.bus.rpc.calls import BUSY, Calls, LifoSemaphore, decode_problem, serve, serve_node
+from cilia.bus.rpc.stalls import StallDetector
 from cilia.contracts.ids import Incarnation, NodeName, Revision
 from cilia.contracts.ipam import Granted, GrowBlocks, RegisterNode
 from cilia.contracts.messages import Empty, Problem, ProblemCode
-from cilia.errors import Refused, Unavailable
-from cilia.rpc.calls import BUSY, Calls, LifoSemaphore, decode_problem, serve, serve_node
-from cilia.rpc.stalls import StallDetector
+from cilia.runtime.errors import Refused, Unavailable
 from tests.fakes.bus import Broker, FakeBus
 from tests.fakes.clock import end, in_fake_time, settle
 from tests.fakes.etcd import FakeEtcd

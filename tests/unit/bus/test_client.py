@@ -8,7 +8,7 @@ import pytest
 from cilia.bus.client import Bus
 from cilia.contracts.messages import Empty
 from cilia.contracts.subjects import Subjects
-from cilia.errors import Unavailable
+from cilia.runtime.errors import Unavailable
 
 
 class ClosedClient:

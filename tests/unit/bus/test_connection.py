@@ -8,10 +8,10 @@ from nats.aio.msg import Msg
 
 from cilia.bus import Bus, BusConfig, connect_bus
 from cilia.bus.link import Link
+from cilia.bus.rpc.calls import serve
 from cilia.contracts.ipam import Granted, GrowBlocks
 from cilia.contracts.messages import Empty, Problem, ProblemCode
-from cilia.errors import Refused, Unavailable
-from cilia.rpc.calls import serve
+from cilia.runtime.errors import Refused, Unavailable
 from laboratory.programs.servers import start_nats
 from laboratory.wait import wait_until
 

@@ -10,7 +10,7 @@ from cilia.bus.connection import FIRST_PAUSE_SECONDS, MAX_PAUSE_SECONDS, next_se
 from cilia.bus.payload import read_reply, require_fit, with_trace
 from cilia.contracts.ids import Revision
 from cilia.contracts.messages import Empty, Problem, ProblemCode, Reply, Revised
-from cilia.errors import Refused, TooLarge, Unavailable
+from cilia.runtime.errors import Refused, TooLarge, Unavailable
 
 
 @given(st.integers(0, 300), st.dictionaries(st.text("abc", min_size=1), st.text("xyz"), max_size=4))

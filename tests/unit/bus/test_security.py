@@ -15,17 +15,17 @@ import pytest
 from nats.aio.msg import Msg
 
 from cilia.bus import Bus, BusConfig, connect_bus, open_bus
+from cilia.bus.rpc.calls import serve
+from cilia.cli.localcluster.credentials import make_credentials
 from cilia.contracts.ids import Incarnation, NodeName
 from cilia.contracts.ipam import Granted, GrowBlocks
 from cilia.contracts.messages import ProblemCode
 from cilia.contracts.principals import Principal, Role, read_principal
 from cilia.contracts.tables import NODES, ONE_SHARD, POOLS
-from cilia.errors import Refused, Unavailable
-from cilia.localcluster.credentials import make_credentials
-from cilia.net.tls import CA_FILE, CERTIFICATE, KEY
-from cilia.pki.authority import LIFETIME
-from cilia.pki.directory import NATS_CONFIG, PkiDirectory
-from cilia.rpc.calls import serve
+from cilia.runtime.errors import Refused, Unavailable
+from cilia.runtime.net.tls import CA_FILE, CERTIFICATE, KEY
+from cilia.runtime.pki.authority import LIFETIME
+from cilia.runtime.pki.directory import NATS_CONFIG, PkiDirectory
 from laboratory.programs.secured import as_client_of, start_secure_nats
 from laboratory.programs.servers import Server, start_nats
 from laboratory.wait import wait_until

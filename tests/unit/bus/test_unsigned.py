@@ -7,10 +7,10 @@ import nats
 import pytest
 
 from cilia.bus import BusConfig, connect_bus
+from cilia.bus.rpc.calls import serve
+from cilia.cli.localcluster.credentials import make_credentials
 from cilia.contracts.messages import Problem, ProblemCode
 from cilia.contracts.policies import ApplyPolicies
-from cilia.localcluster.credentials import make_credentials
-from cilia.rpc.calls import serve
 from laboratory.programs.secured import as_client_of, start_secure_nats
 from laboratory.programs.servers import start_nats
 from tests.fakes.clock import end

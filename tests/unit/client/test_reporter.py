@@ -4,9 +4,9 @@ import asyncio
 import logging
 from unittest.mock import AsyncMock, MagicMock, Mock
 
+from cilia.cli.commands.output import TerminalReporter
 from cilia.client.reporter import Reporter
 from cilia.client.session import NEXT_REPLY_SECONDS, Session
-from cilia.commands.output import TerminalReporter
 from cilia.contracts.messages import Empty
 from tests.fakes.clock import end, in_fake_time
 

@@ -2,8 +2,8 @@
 
 import pytest
 
-from cilia.commands.grammar import reorder_arguments
-from cilia.commands.objects.stores import STORES
+from cilia.cli.commands.grammar import reorder_arguments
+from cilia.cli.commands.objects.stores import STORES
 from cilia.contracts.keys import Keys
 from cilia.contracts.kinds import KINDS, OWNERS, Kind
 from services.kubernetes.imports import owners

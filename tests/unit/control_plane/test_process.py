@@ -6,10 +6,10 @@ import logging
 
 import pytest
 
-from cilia.diagnostics import logs
-from cilia.diagnostics.metrics import Metrics, add_process_metrics
-from cilia.errors import BadConfig, BadInput
-from cilia.process.hosting import open_stop_event, report_started
+from cilia.runtime.diagnostics import logs
+from cilia.runtime.diagnostics.metrics import Metrics, add_process_metrics
+from cilia.runtime.errors import BadConfig, BadInput
+from cilia.runtime.process.hosting import open_stop_event, report_started
 from laboratory.wait import wait_until
 from services.control_plane.__main__ import run
 from services.control_plane.config import Config

@@ -4,7 +4,7 @@ import shlex
 
 import pytest
 
-from cilia.errors import Failure
+from cilia.runtime.errors import Failure
 from services.control_plane.config import REQUIRED
 from services.control_plane.settings import read_plan
 from tools.tree import ROOT

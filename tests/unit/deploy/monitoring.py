@@ -7,7 +7,7 @@ from pathlib import Path
 import promql_parser as promql
 import yaml
 
-from cilia.hubble.metric_options import CONTEXT_LABELS
+from cilia.flows.hubble.metric_options import CONTEXT_LABELS
 
 ROOT = Path(__file__).parents[3]
 ALERTS = ROOT / "deploy/prometheus/alerts.yaml"

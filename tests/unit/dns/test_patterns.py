@@ -7,9 +7,9 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from cilia.abi.enums import AutomatonLimit
-from cilia.dns import automaton
-from cilia.dns.automaton import TooManyStates, compile_patterns
-from cilia.dns.patterns import LABEL_CHARACTERS, matches, normalize_name, normalize_pattern
+from cilia.model.dns import automaton
+from cilia.model.dns.automaton import TooManyStates, compile_patterns
+from cilia.model.dns.patterns import LABEL_CHARACTERS, matches, normalize_name, normalize_pattern
 from tests.property.examples import examples
 
 LABELS = st.sampled_from(("a", "b", "ab", "*", "**", "a*", "*a", "*a*", "*b*", "a*b*", "*a*b*")) | st.text(

@@ -11,8 +11,8 @@ import pytest
 
 from cilia.abi.enums import DnsLimit, DnsOutcome
 from cilia.abi.structs import DNS_REQUEST, DnsRequest
-from cilia.concurrency.cancellation import cancel_all
-from cilia.dns.message import Rcode
+from cilia.model.dns.message import Rcode
+from cilia.runtime.concurrency.cancellation import cancel_all
 from laboratory.dns.streams import Streams, answer, frame, id_and_rcode, query
 from services.dns.proxy import relay, server, session, sockets
 

@@ -11,7 +11,7 @@ from pathlib import Path
 
 import pytest
 
-from cilia.dns.files import NAMES_FILE, PROXY_FILE, STATUS_SOCKET
+from cilia.model.dns.files import NAMES_FILE, PROXY_FILE, STATUS_SOCKET
 from laboratory.wait import wait_until
 from services.agent.base.helper_process import read_socket
 from tools.tree import ROOT
@@ -19,7 +19,7 @@ from tools.tree import ROOT
 PROGRAM = f"""#!{sys.executable}
 import asyncio, os, socket, sys
 from pathlib import Path
-from cilia.errors import Failure
+from cilia.runtime.errors import Failure
 from services.dns import role, supervisor, worker
 
 class PidRole(role.Role):

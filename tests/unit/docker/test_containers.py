@@ -9,13 +9,13 @@ from urllib.parse import parse_qs, urlsplit
 
 import pytest
 
+from cilia.cli.commands.output import TerminalReporter
+from cilia.client.docker import containers
+from cilia.client.docker.containers import join_containers
+from cilia.client.docker.engine import NotConnectable, find_container
 from cilia.client.session import Session
-from cilia.commands.output import TerminalReporter
 from cilia.contracts.agent import AGENT_ENDPOINT_CREATE, CreateEndpoint
-from cilia.docker import containers
-from cilia.docker.containers import join_containers
-from cilia.docker.engine import NotConnectable, find_container
-from cilia.errors import Unavailable
+from cilia.runtime.errors import Unavailable
 from tests.fakes.clock import end
 
 LABELS = {"cilia.node": "node1", "cilia.namespace": "shop", "cilia.label.app": "web", "maintainer": "A <a@b>"}

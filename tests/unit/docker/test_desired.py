@@ -3,10 +3,10 @@
 import msgspec
 import pytest
 
-from cilia.docker.containers import describe_endpoint
-from cilia.docker.desired import endpoint_of, parse_port
-from cilia.docker.inventory import Member, Network, Summary
-from cilia.errors import BadInput
+from cilia.client.docker.containers import describe_endpoint
+from cilia.runtime.errors import BadInput
+from services.docker.desired import endpoint_of, parse_port
+from services.docker.inventory import Member, Network, Summary
 
 BUILT = {"com.docker.compose.project": "my_blog", "com.docker.compose.service": "web"}
 COMPOSED = BUILT | {"com.docker.compose.config-hash": "1"}

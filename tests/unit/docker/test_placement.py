@@ -4,10 +4,10 @@ import msgspec
 import pytest
 
 from cilia.contracts.networks import Isolation
-from cilia.dns.views import View
-from cilia.docker.inventory import Inventory, Member, Network, Summary
-from cilia.docker.placement import Placement
-from cilia.errors import BadInput
+from cilia.model.dns.views import View
+from cilia.runtime.errors import BadInput
+from services.docker.inventory import Inventory, Member, Network, Summary
+from services.docker.placement import Placement
 from tests.unit.docker.test_desired import BUILT, COMPOSED
 
 

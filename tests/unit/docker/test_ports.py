@@ -7,12 +7,12 @@ from contextlib import closing
 
 import pytest
 
-from cilia.docker import proxy
-from cilia.docker.desired import Port
-from cilia.docker.host import Host
-from cilia.errors import BadInput
-from cilia.reach.echo import UdpEcho
+from cilia.kernel.reach.echo import UdpEcho
+from cilia.runtime.errors import BadInput
 from laboratory.programs.servers import free_port
+from services.docker import proxy
+from services.docker.desired import Port
+from services.docker.host import Host
 
 HERE = "127.0.0.1"
 

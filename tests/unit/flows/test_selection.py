@@ -13,7 +13,7 @@ from cilia.contracts.flow_events import (
 )
 from cilia.contracts.label_selectors import LabelSelector
 from cilia.flows.selection import Selection
-from tests.unit.agent.monitoring.flows.test_naming import event, named
+from tests.unit.agent.core.flows.test_naming import event, named
 
 DROP = named(event(2, direction=1))
 """TCP of default/pod7 (10.1.0.5:40000, 300) to default/remote (10.2.0.5:80, 301)."""

@@ -3,16 +3,16 @@
 import msgspec
 import pytest
 
-from cilia.concurrency.time_slice import run_sync
 from cilia.contracts.gateway_routes import Upstream
 from cilia.contracts.gateways import GatewayPart
 from cilia.contracts.services import Backend, BackendKey, BackendState, Service, ServicePort, ServiceType
-from cilia.net.gateway_link import Target, backends_key
-from cilia.proxy.files import LogSettings
-from services.agent.lb.balancer.directory import ServiceView
-from services.agent.lb.balancer.eligibility import Place
-from services.agent.lb.gateway.backends import select_targets
-from services.agent.lb.gateway.feed import HOLD_SECONDS, Feed, NotKnown
+from cilia.envoy.gateway_link import Target, backends_key
+from cilia.model.http.files import LogSettings
+from cilia.runtime.concurrency.time_slice import run_sync
+from services.agent.core.balancer.directory import ServiceView
+from services.agent.core.balancer.eligibility import Place
+from services.agent.features.gateway.backends import select_targets
+from services.agent.features.gateway.feed import HOLD_SECONDS, Feed, NotKnown
 from tests.gateway.replica.parts import BASE, WEB, listener, route
 
 NEW = Upstream("shop/new", 80)

@@ -8,17 +8,17 @@ import pytest
 
 from cilia.client.flows.descriptions import describe_packet, describe_verdict
 from cilia.contracts.flow_events import Flow
-from cilia.hubble.encoder import FlowEncoder
-from cilia.hubble.events import events_of
-from cilia.net.gateway_link import Requests
+from cilia.envoy.gateway_link import Requests
+from cilia.flows.hubble.encoder import FlowEncoder
+from cilia.flows.hubble.events import events_of
 from laboratory.wait import wait_until
-from services.agent.monitoring.flows.http.connections import Connections
-from services.agent.monitoring.flows.http.gateways import MAX_WAITING_LINES, GatewayFlows
-from services.agent.monitoring.flows.http.requests import Consumers
+from services.agent.core.flows.http.connections import Connections
+from services.agent.core.flows.http.gateways import MAX_WAITING_LINES, GatewayFlows
+from services.agent.core.flows.http.requests import Consumers
 from services.hubble.history.flows.rows import decode_term, encode_terms
 from services.hubble.web.rows import explain_request
 from tests.fakes.clock import end
-from tests.unit.agent.monitoring.flows.access_log import Pipeline, line
+from tests.unit.agent.core.flows.access_log import Pipeline, line
 
 LINE = b"200\rHTTPRoute/shop/app#1\r10.0.0.5:443\r10.0.0.7:8080\r" + line()[:-1]
 

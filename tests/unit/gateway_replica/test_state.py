@@ -6,7 +6,7 @@ import struct
 import msgspec
 import pytest
 
-from cilia.net.gateway_link import Status, Update, read_frame
+from cilia.envoy.gateway_link import Status, Update, read_frame
 from services.gateway.config import Config
 from services.gateway.limits import find_limits
 from services.gateway.requests import BURST_LINES, LINES_PER_SECOND, Sampler

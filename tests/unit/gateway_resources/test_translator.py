@@ -6,7 +6,7 @@ import pytest
 
 from cilia.contracts.gateway_routes import BackendTls
 from cilia.contracts.gateways import GatewayOptions
-from cilia.xds.session import CLUSTER, ENDPOINTS, ROUTES
+from cilia.envoy.xds.session import CLUSTER, ENDPOINTS, ROUTES
 from services.gateway.resources import hosts
 from services.gateway.resources.environment import Environment
 from services.gateway.resources.translator import Translator

@@ -11,11 +11,11 @@ from cilia.contracts.ids import Identity, NodeName, Revision
 from cilia.contracts.policy_edits import EditsListed, ListEdits
 from cilia.contracts.subjects import Subjects
 from cilia.contracts.tables import PolicyObject
-from cilia.errors import NoResponders
-from cilia.hubble.notifications import encode_event
-from cilia.hubble.policy_events import PolicyEdits
-from services.agent.monitoring.events.log import EventLog
-from services.agent.monitoring.events.sources import record_policy_change
+from cilia.flows.hubble.notifications import encode_event
+from cilia.flows.hubble.policy_events import PolicyEdits
+from cilia.runtime.errors import NoResponders
+from services.agent.core.events.log import EventLog
+from services.agent.core.events.sources import record_policy_change
 from services.policy.resolution.journal import PAGE_EDITS, Journal
 from services.policy.resolution.stored import StoredPolicy
 

@@ -5,14 +5,14 @@ import argparse
 import pytest
 from msgspec.structs import replace
 
+from cilia.cli.commands.observe.filters import add_filters
 from cilia.client.flows.descriptions import describe_flow
 from cilia.client.flows.filters import wanted_flows
-from cilia.commands.observe.filters import add_filters
 from cilia.contracts.flow_events import ObserveFlows
+from cilia.flows.hubble.filters import read_filter
+from cilia.flows.hubble.flows import as_hubble
+from cilia.flows.hubble.schema import message_class
 from cilia.flows.selection import Selection
-from cilia.hubble.filters import read_filter
-from cilia.hubble.flows import as_hubble
-from cilia.hubble.schema import message_class
 from services.hubble.otlp.records import to_log_record
 from services.hubble.web.rows import row_of
 from tests.unit.hubble.api.samples import ALLOWED, DENIED, FLOWS

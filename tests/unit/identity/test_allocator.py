@@ -10,10 +10,10 @@ import pytest
 from cilia.contracts.ids import Identity, Incarnation, NodeName, Revision
 from cilia.contracts.keys import Keys
 from cilia.contracts.tables import Node
-from cilia.errors import NotRegistered, TooContended, Unavailable
-from cilia.kvstore import Changes, Event, Op, Record, Reset, Txn, TxnResult, put
-from cilia.replica.informer import apply_events
-from cilia.replica.unreadable import Unreadable
+from cilia.runtime.errors import NotRegistered, TooContended, Unavailable
+from cilia.store.kvstore import Changes, Event, Op, Record, Reset, Txn, TxnResult, put
+from cilia.store.replica.informer import apply_events
+from cilia.store.replica.unreadable import Unreadable
 from services.identity.allocator import ATTEMPTS, Allocator
 from services.identity.cache import IdentityCache
 from services.identity.errors import IdentitiesExhausted

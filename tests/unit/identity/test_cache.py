@@ -16,11 +16,11 @@ from cilia.contracts.tables import (
     PolicyObject,
     PrefixRow,
 )
-from cilia.replica.cache import RowChange
+from cilia.store.replica.cache import RowChange
 from services.identity.address_labels import prefix_labels
 from services.identity.cache import Change, IdentityCache
 from services.identity.errors import BadField
-from tests.unit.policy import names
+from tests.unit.model.policy import names
 
 KEYS = Keys("test")
 WEB = "k8s:app=web;k8s:io.kubernetes.pod.namespace=default;"

@@ -12,10 +12,10 @@ from cilia.contracts.identities import host_range, node_range, prefix_range
 from cilia.contracts.ids import Identity, NodeName
 from cilia.contracts.keys import Keys
 from cilia.contracts.tables import Node, PolicyObject
-from cilia.errors import Unavailable
-from cilia.kvstore import Op, put, replicate
-from cilia.replica.informer import apply_events
-from cilia.replica.unreadable import Unreadable
+from cilia.runtime.errors import Unavailable
+from cilia.store.kvstore import Op, put, replicate
+from cilia.store.replica.informer import apply_events
+from cilia.store.replica.unreadable import Unreadable
 from laboratory.wait import wait_until
 from services.identity.address_labels import prefix_labels
 from services.identity.allocator import Allocator

@@ -6,13 +6,13 @@ import msgspec
 import pytest
 
 from cilia.client.session import Session
-from cilia.concurrency.time_slice import run_sync
 from cilia.contracts.identity_service import PodsLocated
 from cilia.contracts.keys import Keys
 from cilia.contracts.tables import ADDRESSES, ENDPOINTS, Endpoint
-from cilia.errors import NoResponders, Unknown
-from cilia.kvstore import Changes, Event, Record, Reset
-from cilia.replica.informer import Informer
+from cilia.runtime.concurrency.time_slice import run_sync
+from cilia.runtime.errors import NoResponders, Unknown
+from cilia.store.kvstore import Changes, Event, Record, Reset
+from cilia.store.replica.informer import Informer
 from cilia.table.publisher import TablePublisher
 from services.identity import search
 from services.identity.cache import IdentityCache

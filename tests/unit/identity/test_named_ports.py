@@ -4,7 +4,7 @@ import pytest
 
 from cilia.contracts.ids import EndpointId, Identity, NamedPort, NodeName
 from cilia.contracts.tables import Endpoint
-from cilia.errors import Refused
+from cilia.runtime.errors import Refused
 from services.identity.requests import check_endpoint
 
 

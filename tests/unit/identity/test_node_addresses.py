@@ -17,12 +17,12 @@ from cilia.contracts.node_addresses import Criterion, CriterionKind, address_key
 from cilia.contracts.node_labels import NodeLabels
 from cilia.contracts.service_parts import ServicePart
 from cilia.contracts.tables import PREFIXES, Node, PolicyObject, PrefixRow
-from cilia.errors import BadConfig, Refused
-from cilia.kvstore import replicate
-from cilia.policy.language.parse import parse_policies
-from cilia.policy.stored.policies import prefixes_of
-from cilia.replica.informer import apply_events
-from cilia.replica.unreadable import Unreadable
+from cilia.model.policy.language.parse import parse_policies
+from cilia.model.policy.stored.policies import prefixes_of
+from cilia.runtime.errors import BadConfig, Refused
+from cilia.store.kvstore import replicate
+from cilia.store.replica.informer import apply_events
+from cilia.store.replica.unreadable import Unreadable
 from services.identity.address_writer import AddressWriter, reserve_criteria
 from services.identity.allocator import Allocator
 from services.identity.backfill import Backfill
@@ -32,7 +32,7 @@ from services.identity.gc import GCCounters, IdentityGC
 from services.identity.restore_rows import rows_to_restore
 from tests.fakes.clock import end, in_fake_time
 from tests.fakes.etcd import FakeEtcd
-from tests.unit.policy.language.mistakes import cnp
+from tests.unit.model.policy.language.mistakes import cnp
 
 KEYS = Keys("test")
 ONE, TWO, OUTSIDE = "192.0.2.1", "192.0.2.2", "203.0.113.9"

@@ -5,7 +5,7 @@ import pytest
 from cilia.contracts.identities import Numbering, Reserved
 from cilia.contracts.ids import Identity
 from cilia.contracts.labels import parse_labels
-from cilia.errors import BadConfig
+from cilia.runtime.errors import BadConfig
 from services.identity.numbers import identity_range, pick_free_identity, reserved_identity
 
 

@@ -14,7 +14,7 @@ from cilia.contracts.identity_service import AllocateIdentity, CheckOwners, Loca
 from cilia.contracts.ids import EndpointId, Identity, NodeName, Revision
 from cilia.contracts.labels import CLUSTER
 from cilia.contracts.tables import Endpoint, EndpointKey, IdentityRow, PodAddresses, PodKey, owner_number
-from cilia.errors import Refused
+from cilia.runtime.errors import Refused
 from services.identity.address_history import AddressHistory
 from services.identity.cache import IdentityCache
 from services.identity.restore_rows import rows_to_restore

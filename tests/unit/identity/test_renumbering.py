@@ -13,9 +13,9 @@ from cilia.contracts.ids import EndpointId, Identity, NodeName
 from cilia.contracts.messages import Empty
 from cilia.contracts.realisation import Realised, WaitKnown
 from cilia.contracts.tables import Endpoint
-from cilia.errors import BadConfig, Refused, Unavailable
-from cilia.kvstore import put
-from cilia.replica.live_rows import restore_rows
+from cilia.runtime.errors import BadConfig, Refused, Unavailable
+from cilia.store.kvstore import put
+from cilia.store.replica.live_rows import restore_rows
 from services.identity.numbering import store_numbering
 from services.identity.renumbering import Renumbering
 from services.identity.restore_rows import rows_to_restore

@@ -8,8 +8,8 @@ import pytest
 
 from cilia.contracts.identity_service import RepublishEndpoints
 from cilia.contracts.ids import Identity, Revision
-from cilia.errors import Refused
-from cilia.kvstore.limits import Limits
+from cilia.runtime.errors import Refused
+from cilia.store.kvstore.limits import Limits
 from services.identity.republication import Republication
 from tests.fakes.clock import in_fake_time
 from tests.unit.identity.test_requests import KEYS, N1, row, service

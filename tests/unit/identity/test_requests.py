@@ -16,12 +16,12 @@ from cilia.contracts.identity_service import (
 from cilia.contracts.ids import EndpointId, Identity, Incarnation, NodeName, Revision
 from cilia.contracts.keys import Keys
 from cilia.contracts.tables import Endpoint, Node
-from cilia.errors import Refused
-from cilia.kvstore import Reset
-from cilia.label_filter import read_label_filter
-from cilia.replica.informer import apply_events
-from cilia.replica.live_rows import plan_writes
-from cilia.replica.unreadable import Unreadable
+from cilia.model.label_filter import read_label_filter
+from cilia.runtime.errors import Refused
+from cilia.store.kvstore import Reset
+from cilia.store.replica.informer import apply_events
+from cilia.store.replica.live_rows import plan_writes
+from cilia.store.replica.unreadable import Unreadable
 from services.identity.address_labels import is_remote_node_labels, node_labels, prefix_labels, prefix_of
 from services.identity.allocator import Allocator
 from services.identity.cache import IdentityCache

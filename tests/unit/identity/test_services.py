@@ -11,7 +11,7 @@ from cilia.contracts.ids import Revision
 from cilia.contracts.keys import Keys
 from services.identity.address_labels import prefix_labels
 from services.identity.cache import IdentityCache
-from tests.unit.policy.services import (
+from tests.unit.model.policy.services import (
     KEY,
     by_name,
     row_of,

@@ -3,7 +3,7 @@ import msgspec
 from cilia.contracts.ids import NodeName, Revision
 from cilia.contracts.keys import Block, FormerGrant, Keys
 from cilia.contracts.tables import NODES, POOLS, STALE_NODES, Node, Pool, Staleness
-from cilia.replica.cache import RowChange
+from cilia.store.replica.cache import RowChange
 from services.ipam.cache import IpamCache, StaleMark
 
 KEYS = Keys("test")

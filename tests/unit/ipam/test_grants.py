@@ -14,11 +14,11 @@ from cilia.contracts.ids import EndpointId, Identity, Incarnation, NodeName
 from cilia.contracts.ipam import GrowBlocks, RegisterNode
 from cilia.contracts.keys import Block, FormerGrant, Keys
 from cilia.contracts.tables import Endpoint, Node, Pool
-from cilia.errors import NotRegistered, Refused, TooContended, Unavailable
-from cilia.kvstore import Reset, Txn, delete
-from cilia.replica.informer import apply_events
-from cilia.replica.live_rows import plan_writes
-from cilia.replica.unreadable import Unreadable
+from cilia.runtime.errors import NotRegistered, Refused, TooContended, Unavailable
+from cilia.store.kvstore import Reset, Txn, delete
+from cilia.store.replica.informer import apply_events
+from cilia.store.replica.live_rows import plan_writes
+from cilia.store.replica.unreadable import Unreadable
 from services.ipam.cache import IpamCache
 from services.ipam.errors import (
     AddressNotFree,

@@ -15,11 +15,11 @@ from cilia.contracts.ipam import Heartbeat, RegisterNode
 from cilia.contracts.keys import Keys
 from cilia.contracts.messages import Empty
 from cilia.contracts.tables import Pool, Staleness
-from cilia.errors import Refused, Unavailable
-from cilia.kvstore import Reset, replicate
-from cilia.replica.informer import apply_events
-from cilia.replica.leadership import leader_fence
-from cilia.replica.unreadable import Unreadable
+from cilia.runtime.errors import Refused, Unavailable
+from cilia.store.kvstore import Reset, replicate
+from cilia.store.replica.informer import apply_events
+from cilia.store.replica.leadership import leader_fence
+from cilia.store.replica.unreadable import Unreadable
 from services.ipam.cache import IpamCache
 from services.ipam.grants import BlockAllocator
 from services.ipam.heartbeats import Heartbeats

@@ -10,7 +10,7 @@ import pytest
 from cilia.contracts.ids import EndpointId, Incarnation, NodeName
 from cilia.contracts.keys import Block, Keys
 from cilia.contracts.tables import Staleness
-from cilia.errors import Refused
+from cilia.runtime.errors import Refused
 from services.ipam.orphans import ROUNDS, OrphanCollector
 from tests.fakes.clock import in_fake_time
 from tests.unit.ipam.test_grants import BLOCKS, N1, N2, Replica, cluster, request

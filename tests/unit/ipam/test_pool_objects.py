@@ -4,17 +4,17 @@ import json
 
 import msgspec
 
-from cilia.balancing.parse import parse_objects
 from cilia.contracts.ipam import GrowBlocks
 from cilia.contracts.tables import Pool, PoolBinding
-from cilia.kvstore import Txn, delete
+from cilia.model.balancing.parse import parse_objects
+from cilia.store.kvstore import Txn, delete
 from laboratory.balancing.manifests import Manifest
 from services.ipam.pool_objects import RETRY_SECONDS, PoolObjectSync
 from services.ipam.pool_store import store_pools
 from services.ipam.pools import parse_pools
 from tests.fakes.clock import in_fake_time
-from tests.unit.balancing.objects import POD_POOL, family, pod_pool
 from tests.unit.ipam.test_grants import KEYS, N1, Replica, cluster, request
+from tests.unit.model.balancing.objects import POD_POOL, family, pod_pool
 
 OBJECTS = f"{KEYS.services}{POD_POOL}//"
 

@@ -8,7 +8,7 @@ import pytest
 
 from cilia.contracts.keys import Keys
 from cilia.contracts.tables import Pool
-from cilia.errors import BadConfig, Unavailable
+from cilia.runtime.errors import BadConfig, Unavailable
 from services.ipam.pool_store import ATTEMPTS, POLL_SECONDS, restore_pools, store_pools
 from services.ipam.pools import AddressPool, parse_pools
 from tests.fakes.clock import end, in_fake_time

@@ -3,7 +3,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from cilia.contracts.ids import NodeName
-from cilia.errors import BadConfig
+from cilia.runtime.errors import BadConfig
 from services.ipam.errors import PoolExhausted
 from services.ipam.pools import AddressPool, choose_block, parse_pools, with_reservations
 

@@ -3,7 +3,7 @@
 from cilia.bus import Bus
 from cilia.contracts.recovery import NodeRecovery
 from cilia.contracts.subjects import Subjects
-from cilia.errors import NoResponders
+from cilia.runtime.errors import NoResponders
 from services.ipam.recovery_poll import RecoveryPoller
 
 

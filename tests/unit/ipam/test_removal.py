@@ -9,10 +9,10 @@ from cilia.contracts.ids import EndpointId, Incarnation, NodeName
 from cilia.contracts.ipam import GrowBlocks, RegisterNode
 from cilia.contracts.keys import Keys
 from cilia.contracts.tables import Node, Pool, Staleness
-from cilia.errors import Refused, TooContended, Unavailable
-from cilia.kvstore import Reset, absent, present
-from cilia.replica.informer import apply_events
-from cilia.replica.unreadable import Unreadable
+from cilia.runtime.errors import Refused, TooContended, Unavailable
+from cilia.store.kvstore import Reset, absent, present
+from cilia.store.replica.informer import apply_events
+from cilia.store.replica.unreadable import Unreadable
 from services.ipam.cache import IpamCache
 from services.ipam.grants import BlockAllocator
 from services.ipam.removal import ATTEMPTS, BLOCKS_PER_TXN, NodeRemover

@@ -7,7 +7,7 @@ import pytest
 
 from cilia.contracts.ids import EndpointId, Identity
 from cilia.contracts.tables import Endpoint
-from cilia.errors import BadConfig, TooContended
+from cilia.runtime.errors import BadConfig, TooContended
 from services.ipam.pool_store import store_pools
 from services.ipam.pools import parse_pools
 from tests.fakes.clock import in_fake_time

@@ -16,10 +16,10 @@ from cilia.contracts.ipam import (
 )
 from cilia.contracts.keys import Keys
 from cilia.contracts.tables import Pool
-from cilia.errors import Refused
-from cilia.kvstore import Reset
-from cilia.replica.informer import apply_events
-from cilia.replica.unreadable import Unreadable
+from cilia.runtime.errors import Refused
+from cilia.store.kvstore import Reset
+from cilia.store.replica.informer import apply_events
+from cilia.store.replica.unreadable import Unreadable
 from services.ipam.cache import IpamCache
 from services.ipam.grants import BlockAllocator
 from services.ipam.removal import NodeRemover

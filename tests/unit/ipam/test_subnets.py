@@ -3,7 +3,7 @@
 import pytest
 
 from cilia.contracts.ipam import ClaimSubnet
-from cilia.errors import TooContended
+from cilia.runtime.errors import TooContended
 from services.ipam import subnets
 from services.ipam.errors import BadField
 from services.ipam.usage import pool_usages

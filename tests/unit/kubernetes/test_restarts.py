@@ -5,8 +5,8 @@ from types import SimpleNamespace
 import pytest
 
 from cilia.contracts.unmanaged_pods import ManagedPods
-from cilia.diagnostics.metrics import Metrics
-from cilia.errors import BadConfig, Unavailable
+from cilia.runtime.diagnostics.metrics import Metrics
+from cilia.runtime.errors import BadConfig, Unavailable
 from laboratory.kubernetes.fake_api.objects import node, pod
 from laboratory.kubernetes.fake_api.patches import merge
 from laboratory.wait import wait_until

@@ -2,8 +2,8 @@
 
 import socket
 
-from cilia.localcluster.machine import Machine
-from cilia.localcluster.traffic import http_get
+from cilia.cli.localcluster.machine import Machine
+from cilia.cli.localcluster.traffic import http_get
 from laboratory.programs.servers import free_port
 from laboratory.traffic.attempts import reaches_tcp, reaches_udp
 from laboratory.traffic.echo_servers import echoing, serve_http

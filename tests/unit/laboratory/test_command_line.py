@@ -26,7 +26,7 @@ MISTAKEN = '{"nobody": 1}'
     ids=["succeeds", "prints its help", "is used wrongly", "refuses a name", "is unknown"],
 )
 def test_cli_test_runner_output_and_exit_code_match_real_shell(arguments: tuple[str, ...]) -> None:
-    command = [sys.executable, "-m", "cilia.commands.cli", *arguments]
+    command = [sys.executable, "-m", "cilia.cli.commands.cli", *arguments]
     ours, real = cilia(*arguments), subprocess.run(command, capture_output=True, text=True, check=False)
     assert (ours.returncode, ours.stdout, ours.stderr) == (real.returncode, real.stdout, real.stderr)
 

@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from cilia.localcluster.mounts import unmount_below
+from cilia.cli.localcluster.mounts import unmount_below
 from laboratory.faults.disks import Disk
 
 

@@ -9,12 +9,12 @@ from contextlib import contextmanager
 
 import pytest
 
-from cilia.localcluster.cluster import LocalCluster, remove
-from cilia.localcluster.layout import HUB_ADDRESS, Layout, netns_path, node_addresses, node_names
-from cilia.localcluster.machine import Machine
-from cilia.localcluster.procfs import start_time
-from cilia.localcluster.state import ClusterState, StartedProcess, UnderlayNode
-from cilia.localcluster.underlay import create_underlay
+from cilia.cli.localcluster.cluster import LocalCluster, remove
+from cilia.cli.localcluster.layout import HUB_ADDRESS, Layout, netns_path, node_addresses, node_names
+from cilia.cli.localcluster.machine import Machine
+from cilia.cli.localcluster.procfs import start_time
+from cilia.cli.localcluster.state import ClusterState, StartedProcess, UnderlayNode
+from cilia.cli.localcluster.underlay import create_underlay
 from laboratory.partitions import PORTS, Way, partition
 from laboratory.traffic.attempts import reaches_tcp
 from laboratory.traffic.echo_servers import echoing

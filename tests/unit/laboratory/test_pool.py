@@ -2,9 +2,9 @@
 
 import pytest
 
-from cilia.localcluster.cluster import LocalCluster
-from cilia.localcluster.layout import Layout
-from cilia.localcluster.state import ClusterState
+from cilia.cli.localcluster.cluster import LocalCluster
+from cilia.cli.localcluster.layout import Layout
+from cilia.cli.localcluster.state import ClusterState
 from laboratory import pool
 from laboratory.pool import ClusterPool, Configuration
 

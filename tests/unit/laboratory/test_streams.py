@@ -7,10 +7,10 @@ from contextlib import asynccontextmanager
 
 import pytest
 
-from cilia.localcluster import traffic
-from cilia.localcluster.machine import Machine
-from cilia.localcluster.traffic import PacketCounts, steady_udp
-from cilia.reach.timeouts import SLICES, sliced_timeout
+from cilia.cli.localcluster import traffic
+from cilia.cli.localcluster.machine import Machine
+from cilia.cli.localcluster.traffic import PacketCounts, steady_udp
+from cilia.kernel.reach.timeouts import SLICES, sliced_timeout
 from laboratory.traffic.attempts import reaches_tcp, reaches_udp
 from laboratory.traffic.streams import steady_connections
 

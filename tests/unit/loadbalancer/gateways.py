@@ -10,6 +10,7 @@ from unittest.mock import AsyncMock, patch
 
 from msgspec.json import encode
 
+from cilia.bus.rpc.calls import serve_node
 from cilia.contracts.announcements import Condition
 from cilia.contracts.gateway_labels import replica_labels
 from cilia.contracts.gateways import AGENT_GATEWAY_AWAIT, GATEWAY_LABEL, AwaitGateway, GatewayReplica, GatewayReplicas
@@ -25,7 +26,6 @@ from cilia.contracts.loadbalancer import (
 from cilia.contracts.realisation import Realised, WaitRealised
 from cilia.contracts.service_objects import ServiceObject
 from cilia.contracts.tables import Endpoint
-from cilia.rpc.calls import serve_node
 from laboratory.balancing.manifests import Manifest
 from services.loadbalancer.gateways.derivation import GatewayTables
 from services.loadbalancer.gateways.placement import build_service

@@ -7,7 +7,7 @@ from typing import Any
 
 from cilia.contracts.loadbalancer import ApplyServices, ServicesChanged
 from cilia.contracts.services import Service
-from cilia.replica.mirror import Mirror
+from cilia.store.replica.mirror import Mirror
 from laboratory.balancing.manifests import Manifest
 from services.loadbalancer.changes.store import Store
 from services.loadbalancer.config import Config

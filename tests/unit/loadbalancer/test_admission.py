@@ -7,13 +7,13 @@ from typing import Any
 
 import pytest
 
-from cilia.allocation.entry_counts import MAPS
-from cilia.allocation.errors import NoCapacity
+from cilia.model.allocation.entry_counts import MAPS
+from cilia.model.allocation.errors import NoCapacity
 from laboratory.balancing import manifests
-from services.agent.lb.balancer.desired import build_entries
-from services.agent.lb.balancer.directory import ServiceView
-from services.agent.lb.balancer.eligibility import Place
-from services.agent.lb.balancer.entries import LAYOUTS, split_by_map
+from services.agent.core.balancer.desired import build_entries
+from services.agent.core.balancer.directory import ServiceView
+from services.agent.core.balancer.eligibility import Place
+from services.agent.core.balancer.entries import LAYOUTS, split_by_map
 from services.loadbalancer.changes import admission, plan
 from tests.unit.loadbalancer.world import World, endpoint_slice, service
 

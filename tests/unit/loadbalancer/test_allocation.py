@@ -6,11 +6,11 @@ from typing import Any
 
 import pytest
 
-from cilia.allocation import ports
-from cilia.allocation.errors import BadObject, NoCapacity
 from cilia.contracts.tables import Pool
-from cilia.errors import BadConfig
-from cilia.net.spans import Span, family_of
+from cilia.model.allocation import ports
+from cilia.model.allocation.errors import BadObject, NoCapacity
+from cilia.runtime.errors import BadConfig
+from cilia.runtime.net.spans import Span, family_of
 from services.loadbalancer.config import Config
 from tests.unit.loadbalancer.world import KEYS, World, balancer, pool, service
 

@@ -1,9 +1,9 @@
 """An API server keeps its connections after it has left its EndpointSlice."""
 
-from cilia.allocation.records import Allocation
 from cilia.contracts.node_addresses import held_keys
 from cilia.contracts.service_objects import ListedBackend, ServiceObject, ServiceSpec, SliceSpec
 from cilia.contracts.services import Service, ServicePort, ServiceType
+from cilia.model.allocation.records import Allocation
 from tests.unit.loadbalancer.world import KEYS, World
 
 PORTS = (ServicePort("https", 6, 443, 6443),)

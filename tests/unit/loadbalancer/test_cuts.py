@@ -2,12 +2,12 @@
 
 import pytest
 
-from cilia.balancing.parse import parse_objects
-from cilia.concurrency.time_slice import run_sync
+from cilia.model.balancing.parse import parse_objects
+from cilia.runtime.concurrency.time_slice import run_sync
 from laboratory.balancing.control import text_of
 from services.loadbalancer.changes.plan import plan_objects
-from tests.unit.balancing.objects import REDIRECT, redirect
 from tests.unit.loadbalancer.world import World, service
+from tests.unit.model.balancing.objects import REDIRECT, redirect
 
 PORTS, TARGETS = [{"port": 80}], [{"port": "81", "protocol": "TCP"}]
 

@@ -6,8 +6,8 @@ import pytest
 
 from cilia.contracts.tables import PolicyObject
 from laboratory.cluster_policies import ALL_PODS, KIND, cluster_policy, egress
-from services.agent.lb.balancer.directory import ServiceView
-from services.agent.lb.balancer.frontends import routes_of
+from services.agent.core.balancer.directory import ServiceView
+from services.agent.core.balancer.frontends import routes_of
 from services.loadbalancer.tables.change_scope import describe_unready
 from tests.unit.loadbalancer.world import KEYS, POOL, World, pool, service
 

@@ -2,18 +2,18 @@
 
 import pytest
 
-from cilia.allocation.errors import NoCapacity
 from cilia.contracts.announcements import Condition
 from cilia.contracts.egress import MAX_GROUP_NODES, EgressStatus, ServedGroup
 from cilia.contracts.node_labels import NodeLabels
 from cilia.contracts.tables import Node
+from cilia.model.allocation.errors import NoCapacity
 from services.loadbalancer.egress import admission
 from services.loadbalancer.egress.conditions import policy_conditions
 from services.loadbalancer.egress.derivation import KEY_PREFIX, PENDING, PolicyReport
 from services.loadbalancer.egress.overlaps import find_overlaps, find_rivals
 from services.loadbalancer.state.pods import labels_of
-from tests.unit.egress.objects import entry, having, manifest
 from tests.unit.loadbalancer.world import KEYS, World, finish
+from tests.unit.model.egress.objects import entry, having, manifest
 
 
 def settle(world):

@@ -2,15 +2,15 @@
 
 import pytest
 
-from cilia.allocation.errors import ValueTaken
-from cilia.balancing.egress import ANNOUNCE, IPV6
 from cilia.contracts.egress import EgressStatus, ServedGroup
 from cilia.contracts.tables import Pool
+from cilia.model.allocation.errors import ValueTaken
+from cilia.model.balancing.egress import ANNOUNCE, IPV6
 from services.loadbalancer.egress.conditions import describe_unserved, policy_conditions
-from tests.unit.balancing.objects import family, pod_pool
-from tests.unit.egress.objects import KIND, entry, manifest
 from tests.unit.loadbalancer.test_pod_pools import run_ipam
 from tests.unit.loadbalancer.world import KEYS, finish, pool, service
+from tests.unit.model.balancing.objects import family, pod_pool
+from tests.unit.model.egress.objects import KIND, entry, manifest
 
 ADDRESS = "203.0.113.7"
 

@@ -3,14 +3,14 @@
 import pytest
 from msgspec.structs import replace
 
-from cilia.allocation.errors import BadObject, ValueTaken
 from cilia.contracts.gateway_labels import replica_labels
 from cilia.contracts.labels import canonical, split_workload
 from cilia.contracts.tables import Endpoint, Node
+from cilia.model.allocation.errors import BadObject, ValueTaken
 from services.loadbalancer.gateway_services import find_changes, plan_service
 from services.loadbalancer.serving.surveys import describe_shortage, find_replicas
-from tests.unit.gateway.world import SHARED, ingress
 from tests.unit.loadbalancer.world import KEYS, POOL, finish, pool, service
+from tests.unit.model.gateway.world import SHARED, ingress
 
 NAME = "cilium-gateway-web"
 ID = f"shop/{NAME}"

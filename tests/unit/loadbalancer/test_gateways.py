@@ -8,14 +8,14 @@ from types import SimpleNamespace
 import pytest
 from msgspec.json import encode
 
-from cilia.balancing.parse import parse_objects
-from cilia.concurrency.notify import Broadcast
 from cilia.contracts.gateway_secrets import MISSING, SecretCheck, access_keys, check_keys
 from cilia.contracts.gateways import GATEWAY_WORKLOADS, GatewayKey
 from cilia.contracts.loadbalancer import GetObjects
 from cilia.contracts.tables import ONE_SHARD
-from cilia.gateway.inputs import GatewaySettings
-from cilia.replica.marks import Step
+from cilia.model.balancing.parse import parse_objects
+from cilia.model.gateway.inputs import GatewaySettings
+from cilia.runtime.concurrency.notify import Broadcast
+from cilia.store.replica.marks import Step
 from cilia.table.subscriber import ALL, TableSubscriber
 from services.loadbalancer.gateways.reports import GRACE_SECONDS
 from services.loadbalancer.gateways.warnings import warn_about_state

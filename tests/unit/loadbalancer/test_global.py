@@ -4,9 +4,9 @@ from collections import Counter
 
 import pytest
 
-from cilia.allocation.errors import ObjectMissing
 from cilia.contracts.mesh import Reach, SharedBackend
 from cilia.contracts.services import MAX_BACKENDS, Backend, BackendKey, BackendState
+from cilia.model.allocation.errors import ObjectMissing
 from services.loadbalancer.tables import quota
 from tests.unit.loadbalancer.mesh import GLOBAL, PORTS, Mesh, key_of, shrink_maps
 from tests.unit.loadbalancer.world import CHECKED, service

@@ -2,8 +2,8 @@
 
 import json
 
-from cilia.balancing.parse import parse_objects
-from cilia.concurrency.time_slice import run_sync
+from cilia.model.balancing.parse import parse_objects
+from cilia.runtime.concurrency.time_slice import run_sync
 from services.loadbalancer.changes.plan import plan_objects
 from tests.unit.kubernetes.imports.manifests import service
 from tests.unit.loadbalancer.world import KEYS, World

@@ -3,9 +3,9 @@
 import msgspec
 import pytest
 
-from cilia.balancing.choices import MAX_RANGES
-from cilia.balancing.ports import MAX_PORTS
-from cilia.balancing.services import MAX_ADDRESSES
+from cilia.model.balancing.choices import MAX_RANGES
+from cilia.model.balancing.ports import MAX_PORTS
+from cilia.model.balancing.services import MAX_ADDRESSES
 from cilia.table.wire import BLOCK_BYTES, encode
 from tests.unit.loadbalancer.world import World
 

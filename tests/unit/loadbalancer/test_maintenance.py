@@ -4,8 +4,8 @@ import asyncio
 
 from cilia.contracts.loadbalancer import MarkBackend
 from cilia.contracts.services import BackendState
-from cilia.kvstore import Txn
-from cilia.replica.marks import Step, put_mark
+from cilia.store.kvstore import Txn
+from cilia.store.replica.marks import Step, put_mark
 from laboratory.balancing.manifests import service
 from tests.fakes.clock import in_fake_time
 from tests.unit.loadbalancer.replica import running

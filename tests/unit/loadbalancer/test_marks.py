@@ -4,7 +4,7 @@ from collections import Counter
 
 import pytest
 
-from cilia.allocation.errors import BadObject
+from cilia.model.allocation.errors import BadObject
 from tests.unit.loadbalancer.world import CHECKED, World, service
 
 ONE, TWO = "10.244.1.2", "10.244.2.3"

@@ -3,14 +3,14 @@
 import pytest
 from msgspec.structs import replace
 
-from cilia.allocation.candidates import EXCLUDE_LABEL
-from cilia.allocation.errors import BadObject
-from cilia.allocation.node_ipam import DISABLED, MAX_NODE_ADDRESSES, NO_BACKEND
-from cilia.balancing.annotations import IPS, NODE_SELECTOR
 from cilia.contracts.node_labels import NodeLabels
 from cilia.contracts.services import NODE_CLASS, ZONE_LABEL, NodeIpam
 from cilia.contracts.tables import Node
-from cilia.policy.errors import BadPolicy
+from cilia.manifests.errors import BadPolicy
+from cilia.model.allocation.candidates import EXCLUDE_LABEL
+from cilia.model.allocation.errors import BadObject
+from cilia.model.allocation.node_ipam import DISABLED, MAX_NODE_ADDRESSES, NO_BACKEND
+from cilia.model.balancing.annotations import IPS, NODE_SELECTOR
 from tests.unit.loadbalancer.world import KEYS, POOL, World, balancer, pool, service
 
 ONE, TWO, THREE = "192.0.2.1", "192.0.2.2", "192.0.2.3"

@@ -2,13 +2,13 @@
 
 import pytest
 
-from cilia.errors import Refused
-from cilia.policy.errors import BadPolicy
+from cilia.manifests.errors import BadPolicy
+from cilia.runtime.errors import Refused
 from laboratory.balancing.manifests import Manifest
 from laboratory.bgp.manifests import advertisement, cluster_config, peer_config
-from tests.unit.balancing.objects import POD_POOL, family, pod_pool
 from tests.unit.loadbalancer.test_advertising import AdvertisingWorld
 from tests.unit.loadbalancer.world import KEYS, World, pool, service
+from tests.unit.model.balancing.objects import POD_POOL, family, pod_pool
 
 KEY = f"{POD_POOL}//blue"
 

@@ -6,7 +6,7 @@ from typing import Any
 
 import pytest
 
-from cilia.kvstore import EtcdConfig
+from cilia.store.kvstore import EtcdConfig
 from laboratory.balancing.manifests import Manifest, address_pool
 from tests.unit.loadbalancer.world import POOL, SHARED, World, balancer, pool, service
 

@@ -3,7 +3,7 @@
 import msgspec
 from msgspec.structs import replace
 
-from cilia.balancing.parse import parse_objects
+from cilia.model.balancing.parse import parse_objects
 from services.loadbalancer.state.readers import read_object
 
 POOL = """

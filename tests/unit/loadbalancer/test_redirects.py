@@ -3,11 +3,11 @@
 import pytest
 
 from cilia.contracts.tables import Pool
-from cilia.errors import Refused
-from cilia.policy.errors import BadPolicy
+from cilia.manifests.errors import BadPolicy
+from cilia.runtime.errors import Refused
 from laboratory.balancing.manifests import Manifest
-from tests.unit.balancing.objects import REDIRECT, ports, redirect
 from tests.unit.loadbalancer.world import KEYS, World, pool, service
+from tests.unit.model.balancing.objects import REDIRECT, ports, redirect
 
 KEY, ROW = f"{REDIRECT}/shop/cache", "shop/cache.local-redirect"
 DNS = [{"name": "tcp", "port": 53}, {"name": "udp", "port": 53, "protocol": "UDP"}, {"name": "stats", "port": 9153}]

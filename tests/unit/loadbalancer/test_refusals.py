@@ -4,7 +4,7 @@ state.
 
 import pytest
 
-from cilia.allocation.errors import BadObject
+from cilia.model.allocation.errors import BadObject
 from laboratory.balancing.manifests import Manifest, address_pool
 from services.loadbalancer.changes.warnings import MAX_WARNINGS
 from tests.unit.loadbalancer.world import POOL, SHARED, World, balancer, endpoint_slice, pool, service

@@ -6,7 +6,7 @@ import pytest
 
 from cilia.contracts.announcements import Announced
 from cilia.contracts.loadbalancer import AGENT_SERVICES_AWAIT, ServicesInForce
-from cilia.errors import NoResponders
+from cilia.runtime.errors import NoResponders
 from services.loadbalancer.advertising.conditions import CONFIRMED, PENDING
 from services.loadbalancer.advertising.reports import GRACE_SECONDS, AnnouncementReports
 from services.loadbalancer.pool_checks import PoolChecks

@@ -6,14 +6,14 @@ from typing import Any
 
 import pytest
 
-from cilia.concurrency.deadline import DeadlineExceeded, use_deadline
 from cilia.contracts.history import HistoryQuery
 from cilia.contracts.ids import NodeName
 from cilia.contracts.loadbalancer import ApplyServices, DeleteServices, GetObjects, MarkBackend, ReportHealth
 from cilia.contracts.services import BackendKey, BackendState
-from cilia.errors import Refused, Unavailable
-from cilia.kvstore import Limits, Txn, TxnResult
-from cilia.replica.history import History
+from cilia.runtime.concurrency.deadline import DeadlineExceeded, use_deadline
+from cilia.runtime.errors import Refused, Unavailable
+from cilia.store.kvstore import Limits, Txn, TxnResult
+from cilia.store.replica.history import History
 from laboratory.balancing.manifests import address_pool
 from services.loadbalancer.changes.precedence import PRECEDENCE_SECONDS
 from tests.fakes.clock import in_fake_time, now

@@ -7,11 +7,11 @@ from functools import partial
 
 import pytest
 
+from cilia.bus.rpc.calls import serve_node
 from cilia.contracts.ids import NodeName, Revision
 from cilia.contracts.loadbalancer import AwaitServices, ServicesInForce
 from cilia.contracts.realisation import Realised, WaitRealised
 from cilia.contracts.services import SHARDS, shard_of
-from cilia.rpc.calls import serve_node
 from tests.fakes.clock import in_fake_time, now, settle
 from tests.unit.loadbalancer.replica import Replica, running
 from tests.unit.loadbalancer.world import KEYS, service
@@ -129,7 +129,7 @@ async def test_service_rollout_wait_is_incomplete_for_future_revision_or_without
 async def test_service_rollout_wait_repolls_only_lagging_nodes_in_large_cluster(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setattr("cilia.rpc.fanout.SMALL_CLUSTER_NODES", 0)
+    monkeypatch.setattr("cilia.bus.rpc.fanout.SMALL_CLUSTER_NODES", 0)
     async with running() as replica:
         agents = Agents(replica)
         agents.behind.add("n1")

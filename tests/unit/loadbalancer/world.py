@@ -6,15 +6,15 @@ from typing import Any, TypeVar
 
 import msgspec
 
-from cilia.allocation.index import assign
-from cilia.balancing.parse import parse_objects
-from cilia.concurrency.time_slice import Steps
 from cilia.contracts.ids import EndpointId, Identity, NamedPort, NodeName
 from cilia.contracts.labels import canonical, workload
 from cilia.contracts.loadbalancer import MarkBackend, ReportHealth
 from cilia.contracts.services import ZONE_LABEL, Backend, BackendKey, BackendState, Service
 from cilia.contracts.tables import Endpoint, Node, Pool, Staleness
-from cilia.kvstore import Event, Record
+from cilia.model.allocation.index import assign
+from cilia.model.balancing.parse import parse_objects
+from cilia.runtime.concurrency.time_slice import Steps
+from cilia.store.kvstore import Event, Record
 from laboratory.balancing import manifests
 from laboratory.balancing.manifests import Manifest
 from services.loadbalancer.changes.marks import evaluate_health, find_orphans, plan_override

@@ -12,9 +12,9 @@ import msgspec
 
 from cilia.contracts.keys import Keys
 from cilia.contracts.mesh import CLUSTERS, REMOTE_NODES, Pulse
-from cilia.replica.informer import Informer
-from cilia.replica.leadership import leader_fence, run_while_elected
-from cilia.replica.mirror import Mirror
+from cilia.store.replica.informer import Informer
+from cilia.store.replica.leadership import leader_fence, run_while_elected
+from cilia.store.replica.mirror import Mirror
 from cilia.table.publisher import TablePublisher
 from services.mesh.cache import MeshCache
 from services.mesh.config import Config

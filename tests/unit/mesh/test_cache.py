@@ -11,7 +11,7 @@ from cilia.contracts.identities import NODE_SCOPE, Numbering
 from cilia.contracts.ids import Revision
 from cilia.contracts.mesh import CLUSTERS, REMOTE_NODES, Cluster
 from cilia.contracts.tables import Pool
-from cilia.errors import BadConfig
+from cilia.runtime.errors import BadConfig
 from services.mesh.cache import MeshCache
 from services.mesh.config import Config
 from tests.fakes.clock import in_fake_time

@@ -6,7 +6,7 @@ import pytest
 from msgspec.structs import replace
 
 from cilia.contracts.identities import Numbering
-from cilia.mesh.conflicts import find_conflict
+from cilia.model.mesh.conflicts import find_conflict
 from tests.unit.mesh.home import claims
 
 OURS, OTHER, NEW = claims("a", 1), claims("b", 2, "10.2.0.0/16", "fd00:2::/48", nodes="172.16.0.0/16"), claims("c", 3)

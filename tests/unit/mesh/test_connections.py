@@ -17,7 +17,7 @@ from cilia.contracts.identities import Numbering
 from cilia.contracts.mesh import Remote
 from cilia.contracts.mesh_service import Connect, Disconnect, PeerCredentials
 from cilia.contracts.tables import Pool
-from cilia.errors import Refused
+from cilia.runtime.errors import Refused
 from tests.fakes.clock import in_fake_time
 from tests.fakes.etcd import FakeEtcd
 from tests.unit.mesh.home import encode, node, remote

@@ -6,10 +6,10 @@ from pathlib import Path
 import msgspec
 import pytest
 
-from cilia.commands.cli import main
+from cilia.cli.commands.cli import main
 from cilia.contracts.migration import MigrationReport
 from laboratory.kubernetes.binaries import PREFIX
-from tests.unit.commands.test_migrate_check import Check, failing
+from tests.unit.cli.commands.test_migrate_check import Check, failing
 
 
 @pytest.fixture

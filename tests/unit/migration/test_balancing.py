@@ -1,7 +1,7 @@
 """The migration check converts node IPAM and external ClusterIPs, and reports what is lost."""
 
-from tests.unit.commands.test_migrate_check import Check, failing, manifest
-from tests.unit.commands.test_migrate_values import converted
+from tests.unit.cli.commands.test_migrate_check import Check, failing, manifest
+from tests.unit.cli.commands.test_migrate_values import converted
 
 PLAIN = "kubeProxyReplacement: true\n"
 NODE_IPAM = "nodeIPAM: {enabled: true}\ndefaultLBServiceIPAM: nodeipam\n"

@@ -4,7 +4,7 @@ import json
 
 import pytest
 
-from tests.unit.commands.test_migrate_values import converted
+from tests.unit.cli.commands.test_migrate_values import converted
 
 SWITCH = "hubble.export.dynamic.enabled"
 EXPORT = {"name": "a", "filePath": "/var/log/flows/a.log", "includeFilters": [{"verdict": ["DROPPED"]}]}

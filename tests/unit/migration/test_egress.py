@@ -5,8 +5,8 @@ import json
 import pytest
 
 from cilia.contracts.migration import Support
-from tests.unit.commands.test_migrate_check import Check, manifest
-from tests.unit.commands.test_migrate_values import converted
+from tests.unit.cli.commands.test_migrate_check import Check, manifest
+from tests.unit.cli.commands.test_migrate_values import converted
 
 GATEWAY = {"nodeSelector": {}, "egressIP": "192.0.2.10"}
 SPEC = {"selectors": [{"podSelector": {}}], "destinationCIDRs": ["0.0.0.0/0"], "egressGateway": GATEWAY}

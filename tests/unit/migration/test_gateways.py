@@ -4,8 +4,8 @@ from pathlib import Path
 
 import pytest
 
-from tests.unit.commands.test_migrate_check import Check, failing, manifest
-from tests.unit.commands.test_migrate_values import converted
+from tests.unit.cli.commands.test_migrate_check import Check, failing, manifest
+from tests.unit.cli.commands.test_migrate_values import converted
 
 MIGRATED = Path(__file__).parents[2] / "gateway/cluster/migrated"
 VERSION = "gateway.networking.k8s.io/v1"

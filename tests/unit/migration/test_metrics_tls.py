@@ -1,6 +1,6 @@
 """Tests the conversion of Cilium's TLS for metrics."""
 
-from tests.unit.commands.test_migrate_values import converted
+from tests.unit.cli.commands.test_migrate_values import converted
 
 
 def test_server_that_verifies_clients_decides_the_tls_of_all_metrics() -> None:

@@ -6,13 +6,13 @@ from typing import Any
 
 import pytest
 
+from cilia.manifests.documents import Document, Field
 from cilia.migration.node_config import read_node_config
 from cilia.migration.values.convert import convert
 from cilia.migration.values.flags import HELM_KEYS
 from cilia.migration.values.rendered import read_rendered
-from cilia.policy.language.documents import Document, Field
-from tests.unit.commands.test_migrate_check import Check, failing
-from tests.unit.commands.test_migrate_values import converted
+from tests.unit.cli.commands.test_migrate_check import Check, failing
+from tests.unit.cli.commands.test_migrate_values import converted
 
 EVERY_KEY = {
     "bpf-lb-acceleration": "native",

@@ -5,8 +5,8 @@ from types import SimpleNamespace
 
 import pytest
 
-from cilia.allocation.entry_counts import MAPS
-from tests.unit.commands.test_migrate_check import Check, failing, manifest
+from cilia.model.allocation.entry_counts import MAPS
+from tests.unit.cli.commands.test_migrate_check import Check, failing, manifest
 from tests.unit.migration.test_settings import policy
 
 

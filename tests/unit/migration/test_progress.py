@@ -5,8 +5,8 @@ import json
 import pytest
 
 from cilia.contracts.migration import NETWORK_LABEL
+from cilia.manifests.documents import Document, Field
 from cilia.migration.progress import MixedCluster, describe_progress
-from cilia.policy.language.documents import Document, Field
 
 BLOCKS = ["10.0.0.0/24", "10.0.1.0/24"]
 VALUES = {

@@ -7,10 +7,10 @@ from pathlib import Path
 import pytest
 import yaml
 
-from cilia.commands.cli import main
-from cilia.commands.migrate.disk import LocalDisk
+from cilia.cli.commands.cli import main
+from cilia.cli.commands.migrate.disk import LocalDisk
 from cilia.contracts.migration import MigrationReport
-from tests.unit.commands.test_migrate_check import Check, failing
+from tests.unit.cli.commands.test_migrate_check import Check, failing
 
 WIREGUARD = "encryption: {enabled: true, type: wireguard}"
 PLAIN = "kubeProxyReplacement: true"

@@ -5,8 +5,8 @@ import json
 import pytest
 
 from cilia.migration.values.flags import HELM_KEYS
-from tests.unit.commands.test_migrate_check import Check, failing, manifest
-from tests.unit.commands.test_migrate_values import converted
+from tests.unit.cli.commands.test_migrate_check import Check, failing, manifest
+from tests.unit.cli.commands.test_migrate_values import converted
 
 PLAIN = "kubeProxyReplacement: true\n"
 SERVICES = ("s3", "ecr", "sts", "sqs", "sns", "kms", "logs", "ec2", "rds", "dynamodb", "lambda", "ssm")
@@ -98,13 +98,13 @@ def test_twelve_patterns_with_two_wildcards_are_judged_as_apply_judges_them(
 ) -> None:
     files = {"a.yaml": policy(names(*(f"*{each}*.cloud.test" for each in SERVICES)))}
     assert not failing(check(files))
-    monkeypatch.setattr("cilia.name_capacity.MAX_NODE_PATTERNS", 11)
+    monkeypatch.setattr("cilia.model.name_capacity.MAX_NODE_PATTERNS", 11)
     (finding,) = failing(check(files))
     assert "it is rejected: a node would need 12 name patterns" in finding
 
 
 def test_policies_share_a_limit_only_if_they_select_the_same_pod(check: Check, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("cilia.name_capacity.MAX_NODE_PATTERNS", 1)
+    monkeypatch.setattr("cilia.model.name_capacity.MAX_NODE_PATTERNS", 1)
     assert not failing(check({f"{each}.yaml": policy(names(f"{each}.test"), each, f"{each}: x") for each in "ab"}))
     pod = "{kind: Pod, metadata: {namespace: shop, labels: {a: x, b: x}}, spec: {nodeName: n1, containers: [{}]}}"
     (finding,) = failing(check({"pod.yaml": pod}))
@@ -112,7 +112,7 @@ def test_policies_share_a_limit_only_if_they_select_the_same_pod(check: Check, m
 
 
 def test_policy_with_too_many_http_listeners_is_rejected(check: Check, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("cilia.policy.engine.layer7.MAX_LISTENERS", 1)
+    monkeypatch.setattr("cilia.model.policy.engine.layer7.MAX_LISTENERS", 1)
     ports = [{"ports": [{"port": each, "protocol": "TCP"}], "rules": {"http": [{"path": f"/{each}"}]}} for each in "12"]
     (finding,) = failing(check({"a.yaml": policy(f"ingress: [{{fromEndpoints: [{{}}], toPorts: {ports}}}]")}))
     assert "combinations of port and HTTP" in finding

@@ -8,8 +8,8 @@ import pytest
 from cilia.bus import Bus
 from cilia.bus.config import BusConfig
 from cilia.contracts.messages import OwnCertificate
-from cilia.errors import NoResponders, Unavailable
-from cilia.pki.authority import make_authority
+from cilia.runtime.errors import NoResponders, Unavailable
+from cilia.runtime.pki.authority import make_authority
 from services.operator.certificates import POLL_SECONDS, Certificates
 from services.operator.config import Config
 from tests.unit.agent.scripted_bus import ScriptedBus

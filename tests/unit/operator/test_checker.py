@@ -7,7 +7,7 @@ import msgspec
 from cilia.contracts.ipam import PoolUsage, PoolUsages
 from cilia.contracts.keys import Keys
 from cilia.contracts.tables import Finding, PolicyObject, Pool
-from cilia.replica.leadership import leader_fence
+from cilia.store.replica.leadership import leader_fence
 from services.operator.cache import OperatorCache
 from services.operator.certificates import Certificates
 from services.operator.checker import ClusterChecker

@@ -5,7 +5,7 @@ from pathlib import Path
 
 import pytest
 
-from cilia.kvstore import Etcd, EtcdConfig, connect_kvstore
+from cilia.store.kvstore import Etcd, EtcdConfig, connect_kvstore
 from laboratory.programs.servers import start_etcd
 from services.operator.compaction import CompactionMonitor
 

@@ -1,6 +1,6 @@
 """The order and the content of delta ADS updates."""
 
-from cilia.xds.session import CLUSTER, LISTENER, ROUTES, SECRET, Resource, Session
+from cilia.envoy.xds.session import CLUSTER, LISTENER, ROUTES, SECRET, Resource, Session
 
 OLD, NEW = Resource(b"", "1"), Resource(b"", "2")
 

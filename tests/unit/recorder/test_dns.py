@@ -3,9 +3,9 @@
 import msgspec
 from msgspec.structs import replace
 
-from cilia.concurrency.time_slice import run_sync
 from cilia.contracts.flows import ListFlows, RecordedFlow, RecordedPeer
-from cilia.dns.quota import MAX_ADDRESSES, MAX_NAMES
+from cilia.model.dns.quota import MAX_ADDRESSES, MAX_NAMES
+from cilia.runtime.concurrency.time_slice import run_sync
 from services.recorder.flow_store import read_flows
 from services.recorder.flow_table import PAGE_BYTES, FlowTable
 from tests.fakes.clock import in_fake_time

@@ -8,10 +8,10 @@ from random import Random
 import msgspec
 import pytest
 
-from cilia.concurrency.time_slice import run_sync
 from cilia.contracts.flows import RecordedFlow, RecordedPeer
 from cilia.contracts.keys import Keys, RecordSummary
-from cilia.errors import Unavailable
+from cilia.runtime.concurrency.time_slice import run_sync
+from cilia.runtime.errors import Unavailable
 from services.recorder.flow_store import CHUNK_FLOWS, SPARE_CHUNKS, FlowStore
 from services.recorder.flow_table import FlowTable, key_of
 from tests.fakes.clock import in_fake_time

@@ -1,9 +1,9 @@
 """Tests the recorder's flow table: aggregation, pagination and eviction."""
 
-from cilia.concurrency.time_slice import run_sync
 from cilia.contracts.flow_events import LABEL_CHARACTERS
 from cilia.contracts.flows import DistinctFlow, FlowPeer, ListFlows, PolicyVerdict, RecordedFlow
 from cilia.contracts.ids import Identity
+from cilia.runtime.concurrency.time_slice import run_sync
 from services.recorder.flow_table import FlowTable, to_recorded_flow
 
 OF_B = "k8s:io.cilium.k8s.policy.cluster=b"

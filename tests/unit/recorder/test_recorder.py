@@ -18,8 +18,8 @@ from cilia.contracts.ids import Identity
 from cilia.contracts.keys import Keys
 from cilia.contracts.messages import Empty
 from cilia.contracts.tables import IDENTITIES, ONE_SHARD, POLICIES, IdentityRow, PolicyObject
-from cilia.errors import Refused, Unavailable
-from cilia.policy.language.parse import parse_policies, put_in_shadow
+from cilia.model.policy.language.parse import parse_policies, put_in_shadow
+from cilia.runtime.errors import Refused, Unavailable
 from cilia.table.publisher import TablePublisher
 from cilia.table.subscriber import ALL, TableSubscriber
 from services.recorder.config import Config

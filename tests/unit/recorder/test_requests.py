@@ -5,20 +5,20 @@ import re
 import pytest
 from msgspec.structs import replace
 
-from cilia.concurrency.time_slice import run_sync
 from cilia.contracts.flow_events import HttpDetails
 from cilia.contracts.flows import ListFlows
 from cilia.contracts.http_requests import RequestSummary
-from cilia.datapath.clock import UnixClock
-from cilia.proxy import quota
-from services.agent.monitoring.flows.export import FlowExport
-from services.agent.monitoring.flows.naming import event_to_flow
+from cilia.kernel.datapath.clock import UnixClock
+from cilia.model.http import quota
+from cilia.runtime.concurrency.time_slice import run_sync
+from services.agent.core.flows.export import FlowExport
+from services.agent.core.flows.naming import event_to_flow
 from services.recorder.flow_store import read_flows
 from services.recorder.flow_table import to_recorded_flow
 from tests.fakes.clock import in_fake_time
 from tests.fakes.etcd import FakeEtcd
-from tests.unit.agent.monitoring.flows.test_aggregation import distinct, take, told
-from tests.unit.agent.monitoring.flows.test_naming import NAMES, event
+from tests.unit.agent.core.flows.test_aggregation import distinct, take, told
+from tests.unit.agent.core.flows.test_naming import NAMES, event
 from tests.unit.recorder.test_dns import table_of
 from tests.unit.recorder.test_flow_store import loaded, pieces, store
 from tests.unit.recorder.test_flow_table import seen

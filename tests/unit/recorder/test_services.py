@@ -6,11 +6,11 @@ import msgspec
 from msgspec.structs import replace
 
 from cilia.contracts.flows import RecordedFlow
-from cilia.kvstore import Changes, Event, Record, Reset
-from cilia.policy.language.parse import decode_object, put_in_shadow
+from cilia.model.policy.language.parse import decode_object, put_in_shadow
+from cilia.store.kvstore import Changes, Event, Record, Reset
 from tests.fakes.clock import in_fake_time
-from tests.unit.policy.observed.record import flow, pod
-from tests.unit.policy.services import (
+from tests.unit.model.policy.observed.record import flow, pod
+from tests.unit.model.policy.services import (
     KEY,
     by_name,
     row_of,

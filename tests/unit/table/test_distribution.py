@@ -10,7 +10,7 @@ import pytest
 from cilia.bus import Bus, BusConfig, connect_bus
 from cilia.contracts.distribution import Beacon, Delta
 from cilia.contracts.tables import Table
-from cilia.process.lifecycle import Loop, supervise
+from cilia.runtime.process.lifecycle import Loop, supervise
 from cilia.table.publisher import TablePublisher
 from cilia.table.subscriber import ALL, TableSubscriber
 from cilia.table.wire import encode

@@ -9,7 +9,7 @@ from dataclasses import dataclass
 import pytest
 
 from cilia.contracts.tables import Table
-from cilia.errors import Unavailable
+from cilia.runtime.errors import Unavailable
 from cilia.table.publisher import TablePublisher
 from cilia.table.subscriber import ALL, TableSubscriber
 from tests.fakes.bus import Broker, FakeBus, Sent

@@ -6,7 +6,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from cilia.datapath.layout import Array, Enum, Integer, Member, Struct, Type
+from cilia.kernel.datapath.layout import Array, Enum, Integer, Member, Struct, Type
 from tools.abi_layout import (
     Flat,
     UnsupportedLayout,

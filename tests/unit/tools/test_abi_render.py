@@ -11,8 +11,8 @@ from hypothesis import strategies as st
 
 from cilia.abi import structs
 from cilia.abi.kinds import MapKind
-from cilia.datapath.errors import UnsupportedType
-from cilia.datapath.layout import Array, Enum, Integer, Member, Struct, Type
+from cilia.kernel.datapath.errors import UnsupportedType
+from cilia.kernel.datapath.layout import Array, Enum, Integer, Member, Struct, Type
 from tests.unit.tools.test_abi_layout import ADDRESS, BE16, BE32, BOOL, PAIR, U8, U16, U32, U64
 from tools.abi_render import render_defaults, render_enums, render_maps, render_offsets, render_structs
 from tools.btf import MapDefinition, Variable

@@ -1,4 +1,4 @@
-"""The lint that only cilia/datapath calls bpf(2)."""
+"""The lint that only cilia/kernel/datapath calls bpf(2)."""
 
 import pytest
 
@@ -17,9 +17,9 @@ def ways(text: str, path: str = "services/agent/one.py") -> list[str]:
         ("import ctypes.util\n", "import ctypes.util"),
         ("def f():\n    import cffi\n", "import cffi"),
         ("from ctypes import CDLL\n", "import ctypes"),
-        ("from cilia.datapath._libbpf import lib\n", "import cilia.datapath._libbpf"),
-        ("from cilia.datapath import maps, _libbpf\n", "import cilia.datapath._libbpf"),
-        ("importlib.import_module('cilia.datapath._libbpf')\n", "'cilia.datapath._libbpf'"),
+        ("from cilia.kernel.datapath._libbpf import lib\n", "import cilia.kernel.datapath._libbpf"),
+        ("from cilia.kernel.datapath import maps, _libbpf\n", "import cilia.kernel.datapath._libbpf"),
+        ("importlib.import_module('cilia.kernel.datapath._libbpf')\n", "'cilia.kernel.datapath._libbpf'"),
         ("libc.syscall(321, 5)\n", ".syscall"),
         ("getattr(libc, 'syscall')\n", "'syscall'"),
         ("run(['bpftool', 'map', 'dump'])\n", "'bpftool'"),
@@ -27,12 +27,14 @@ def ways(text: str, path: str = "services/agent/one.py") -> list[str]:
         ("CDLL('libbpf.so.1')\n", "'libbpf.so.1'"),
     ],
 )
-@pytest.mark.parametrize("path", ["services/agent/one.py", "cilia/bus.py", "cilia/commands/network/map.py"])
+@pytest.mark.parametrize("path", ["services/agent/one.py", "cilia/bus.py", "cilia/cli/commands/network/map.py"])
 def test_lint_reports_bpf_syscall_use_outside_datapath_package(text: str, way: str, path: str) -> None:
     assert ways(text, path) == [way]
 
 
-@pytest.mark.parametrize("path", ["cilia/datapath/maps.py", "tests/bpf/rig.py", "tools/proofs/bcc.py", "bench/one.py"])
+@pytest.mark.parametrize(
+    "path", ["cilia/kernel/datapath/maps.py", "tests/bpf/rig.py", "tools/proofs/bcc.py", "bench/one.py"]
+)
 def test_bpf_syscall_lint_allows_datapath_package_and_unshipped_code(path: str) -> None:
     assert ways("import ctypes\nlibc.syscall(321)\nrun('bpftool')\n", path) == []
 
@@ -40,9 +42,9 @@ def test_bpf_syscall_lint_allows_datapath_package_and_unshipped_code(path: str) 
 @pytest.mark.parametrize(
     "text",
     [
-        "from cilia.datapath.maps import Map\n",
+        "from cilia.kernel.datapath.maps import Map\n",
         "import ctypes_like\n",
-        "from cilia.datapath import maps\n",
+        "from cilia.kernel.datapath import maps\n",
         '"""As bpftool and libbpf do."""\n',
         'class A:\n    size: int\n    """As libbpf counts it."""\n',
         "# bpftool shows it\nsyscalls = 1\n",
@@ -54,13 +56,13 @@ def test_bpf_syscall_lint_ignores_datapath_map_api_and_comments(text: str) -> No
 
 def test_bpf_syscall_lint_violation_names_file_line_and_rule() -> None:
     (access,) = accesses(Source("cilia/bus.py", "\nimport ctypes\n"))
-    assert str(access) == "cilia/bus.py:2: import ctypes: only cilia/datapath calls bpf(2)"
+    assert str(access) == "cilia/bus.py:2: import ctypes: only cilia/kernel/datapath calls bpf(2)"
 
 
 def test_bpf_syscall_lint_exemption_covers_one_module_in_one_file() -> None:
-    assert ways("import ctypes\n", "cilia/net/netns.py") == []
-    assert ways("import cffi\n", "cilia/net/netns.py") == ["import cffi"]
-    assert ways("libc.syscall(321)\n", "cilia/net/netns.py") == [".syscall"]
+    assert ways("import ctypes\n", "cilia/runtime/net/netns.py") == []
+    assert ways("import cffi\n", "cilia/runtime/net/netns.py") == ["import cffi"]
+    assert ways("libc.syscall(321)\n", "cilia/runtime/net/netns.py") == [".syscall"]
 
 
 def test_repository_has_no_bpf_syscall_lint_violations_or_unused_exemptions() -> None:

@@ -5,7 +5,7 @@ from pathlib import Path
 import pytest
 
 from cilia.abi.kinds import MapKind
-from cilia.datapath.layout import Array, Integer, Struct
+from cilia.kernel.datapath.layout import Array, Integer, Struct
 from tools.btf import MapDefinition, ObjectBtf
 from tools.build import compile_bpf
 

@@ -94,17 +94,17 @@ def test_compiler_warning_fails_build_and_keeps_old_object(tree: Path, capfd: py
 
 
 def test_up_to_date_c_extension_is_not_rebuilt(tmp_path: Path) -> None:
-    touch(tmp_path / "cilia/datapath/native/ring.c", 1000)
-    touch(tmp_path / "cilia/datapath/_libbpf.abi3.so", 2000)
+    touch(tmp_path / "cilia/kernel/datapath/native/ring.c", 1000)
+    touch(tmp_path / "cilia/kernel/datapath/_libbpf.abi3.so", 2000)
     assert build_extension(tmp_path) == []
 
 
 def test_failed_c_extension_build_keeps_old_binary(tmp_path: Path) -> None:
-    native = tmp_path / "cilia/datapath/native"
+    native = tmp_path / "cilia/kernel/datapath/native"
     for name, text in (("native.h", ""), ("one.c", "int broken"), ("libbpf.cdef", ""), ("cilia.cdef", "")):
         touch(native / name, 3000)
         (native / name).write_text(text)
-    target = touch(tmp_path / "cilia/datapath/_libbpf.abi3.so", 1000)
+    target = touch(tmp_path / "cilia/kernel/datapath/_libbpf.abi3.so", 1000)
     target.write_text("as it was")
     with pytest.raises(Exception, match="Error"):
         build_extension(tmp_path, force=True)

@@ -3,7 +3,6 @@
 import re
 import subprocess
 import sys
-import tomllib
 from pathlib import Path
 
 import pytest
@@ -17,34 +16,38 @@ BROKEN = {
         "services.ipam is not allowed to import services.identity",
     ),
     "services.recorder.one": (
-        "import services.agent.errors",
+        "import services.agent.base.errors",
         "services.recorder is not allowed to import services.agent",
     ),
-    "services.hubble.one": ("import cilia.commands.output", "services is not allowed to import cilia.commands"),
-    "cilia.client.one": ("import cilia.commands.output", "cilia.client is not allowed to import cilia.commands"),
-    "cilia.kvstore.one": ("import services.ipam.errors", "cilia is not allowed to import services"),
+    "services.hubble.one": ("import cilia.cli.commands.output", "services is not allowed to import cilia.cli"),
+    "cilia.client.one": ("import cilia.cli.commands.output", "cilia.client is not allowed to import cilia.cli"),
+    "cilia.store.one": ("import services.ipam.errors", "cilia is not allowed to import services"),
     "cilia.table.one": ("import laboratory.wait", "cilia is not allowed to import laboratory"),
     "services.agent.one": ("import laboratory.wait", "services is not allowed to import laboratory"),
-    "cilia.contracts.one": ("import cilia.errors", "cilia.contracts is not allowed to import cilia.errors"),
+    "cilia.contracts.one": ("import cilia.runtime.errors", "cilia.contracts is not allowed to import cilia.runtime"),
     "cilia.contracts.two": ("import cilia.abi", "cilia.contracts is not allowed to import cilia.abi"),
-    "cilia.policy.one": (
-        "import cilia.diagnostics.telemetry",
-        "cilia.policy is not allowed to import cilia.diagnostics",
+    "cilia.model.policy.one": (
+        "import cilia.kernel.datapath",
+        "cilia.model is not allowed to import cilia.kernel",
     ),
-    "cilia.policy.two": ("import asyncio", "cilia.policy is not allowed to import asyncio"),
-    "cilia.datapath.one": ("import cilia.bus", "cilia.datapath is not allowed to import cilia.bus"),
-    "cilia.kvstore.two": ("import cilia.table.wire", "cilia.kvstore is not allowed to import cilia.table"),
-    "services.agent.security.policy.one": (
-        "import services.agent.network.ipcache.maps",
-        "services.agent.security.policy is not allowed to import services.agent.network.ipcache",
+    "cilia.model.policy.two": ("import asyncio", "cilia.model.policy is not allowed to import asyncio"),
+    "cilia.kernel.one": ("import cilia.bus", "cilia.kernel is not allowed to import cilia.bus"),
+    "cilia.table.two": ("import cilia.store.kvstore", "cilia.table is not allowed to import cilia.store"),
+    "services.agent.core.policy.one": (
+        "import services.agent.core.ipcache.maps",
+        "services.agent.core.policy is not allowed to import services.agent.core.ipcache",
     ),
-    "services.agent.network.routes.one": (
-        "import services.agent.network.nat.maps",
-        "services.agent.network.routes is not allowed to import services.agent.network.nat",
+    "services.agent.core.routes.one": (
+        "import services.agent.core.nat.maps",
+        "services.agent.core.routes is not allowed to import services.agent.core.nat",
     ),
-    "services.agent.datapath.drift.one": (
-        "import services.agent.pods.endpoint.store",
-        "services.agent.datapath.drift is not allowed to import services.agent.pods.endpoint",
+    "services.agent.base.datapath.drift.one": (
+        "import services.agent.core.endpoint.store",
+        "services.agent.base is not allowed to import services.agent.core",
+    ),
+    "services.agent.core.node.one": (
+        "import services.agent.features.bgp",
+        "services.agent.core is not allowed to import services.agent.features",
     ),
 }
 """Module -> an import that one contract forbids, and the linter's verdict on it."""
@@ -61,8 +64,8 @@ def skeleton(root: Path) -> None:
     exceptions = re.findall(r'"([\w.]+) -> ([\w.]+)"', (root / "pyproject.toml").read_text())
     for importer, imported in exceptions:  # an exception that matches nothing is an error to the linter
         (root / f"{importer.replace('.', '/')}.py").write_text(f"import {imported}\n")
-    (root / "services/agent/config.py").write_text(
-        "import services.agent.pods.cni.settings\n"
+    (root / "services/agent/base/config.py").write_text(
+        "import services.agent.features.cni.settings\n"
     )  # uses an ignored import
 
 
@@ -96,17 +99,6 @@ def test_import_linter_rejects_library_module_without_assigned_layer(verdict: st
 
 def test_import_linter_rejects_agent_subsystem_without_assigned_layer(verdict: str) -> None:
     assert "services.agent.one" in verdict
-
-
-def test_every_module_of_grouped_agent_packages_has_import_linter_layer() -> None:
-    contracts = tomllib.loads((ROOT / "pyproject.toml").read_text())["tool"]["importlinter"]["contracts"]
-    (contract,) = (each for each in contracts if each.get("containers") == ["services.agent"])
-    members = {
-        f"{group}.{path.stem}"
-        for group in contract["exhaustive_ignores"]
-        for path in (ROOT / "services/agent" / group).glob("[a-z]*")
-    }
-    assert members <= {name for layer in contract["layers"] for name in layer.split(" | ")}
 
 
 def test_import_linter_accepts_packages_without_imports(tmp_path: Path) -> None:

@@ -4,10 +4,10 @@ from collections.abc import Iterable, Sequence
 from typing import Literal
 
 import pytest
+from cilia.aliases import ALIASES
 from msgspec import Struct, defstruct
 
-from cilia.aliases import ALIASES
-from cilia.commands import grammar
+from cilia.cli.commands import grammar
 from cilia.contracts.ids import Revision, history_of
 from services.ipam.config import Config
 from tests.cluster.upgrade.releases import REVISIONS

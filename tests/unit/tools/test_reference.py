@@ -10,11 +10,11 @@ import pytest
 
 from cilia.abi import maps
 from cilia.abi.enums import DropReason
-from cilia.configuration.config import groups_of, load, old_settings_of, settings_of
-from cilia.configuration.descriptions import describe_field
-from cilia.hubble.metric_options import CONTEXT_LABELS, IDENTIFIERS, OPTIONS
-from services.agent.datapath.loader.settings import MapSizes
-from services.agent.monitoring.flows.settings import FlowMetricsConfig
+from cilia.flows.hubble.metric_options import CONTEXT_LABELS, IDENTIFIERS, OPTIONS
+from cilia.runtime.configuration.config import groups_of, load, old_settings_of, settings_of
+from cilia.runtime.configuration.descriptions import describe_field
+from services.agent.base.datapath.loader.settings import MapSizes
+from services.agent.core.flows.settings import FlowMetricsConfig
 from tools.reference.__main__ import DIRECTORY, NOTICE
 from tools.reference.helm_values import read_comments
 from tools.reference.limits import SECTIONS
@@ -23,7 +23,7 @@ from tools.reference.settings import find_components
 from tools.tree import ROOT
 
 COMPONENTS = find_components()
-LIMITS_OF_MESSAGES = {"cilia.policy.language.documents.MAX_ERRORS", "cilia.policy.language.warnings.MAX_WARNINGS"}
+LIMITS_OF_MESSAGES = {"cilia.manifests.documents.MAX_ERRORS", "cilia.model.policy.language.warnings.MAX_WARNINGS"}
 
 
 def test_generated_reference_pages_are_up_to_date() -> None:
@@ -104,7 +104,7 @@ def test_helm_reference_describes_value_only_with_comment_directly_above_it() ->
 def test_reference_docs_list_every_policy_and_service_limit() -> None:
     constants = {
         ".".join((*path.relative_to(ROOT).with_suffix("").parts, name))
-        for path in (*ROOT.glob("cilia/policy/language/*.py"), *ROOT.glob("cilia/balancing/**/*.py"))
+        for path in (*ROOT.glob("cilia/model/policy/language/*.py"), *ROOT.glob("cilia/model/balancing/**/*.py"))
         for name in re.findall(r"^MAX_\w+", path.read_text(), re.MULTILINE)
     }
     assert constants - {name for section in SECTIONS.values() for name in section["constants"]} == LIMITS_OF_MESSAGES

@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from cilia.localcluster.procfs import start_time
+from cilia.cli.localcluster.procfs import start_time
 from laboratory.wait import block_until
 
 ROOT = Path(__file__).parents[3]

@@ -20,7 +20,7 @@ def packages_of_wheel(directory: Path, **environment: str) -> set[str]:
     )
     (wheel,) = directory.glob("*.whl")
     assert "services/proxy/native/libcilia-envoy.so" in ZipFile(wheel).namelist()
-    assert "cilia/xds/envoy.binpb" in ZipFile(wheel).namelist()
+    assert "cilia/envoy/xds/envoy.binpb" in ZipFile(wheel).namelist()
     assert "services/hubble/web/static/index.html" in ZipFile(wheel).namelist()
     names = {name.partition("/")[0] for name in ZipFile(wheel).namelist()}
     return {name for name in names if not name.endswith((".dist-info", ".data"))}

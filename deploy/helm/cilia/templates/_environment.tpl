@@ -26,7 +26,7 @@
 {{- end }}
 
 {{/*
-A list in the syntax of cilia/text/lists.py; takes (list name items). Commas are preferred, because the
+A list in the syntax of cilia/runtime/text/lists.py; takes (list name items). Commas are preferred, because the
 images of older releases do not read JSON arrays. Empty items are left out: `--set 'name={}'` produces one.
 */}}
 {{- define "cilia.listText" -}}

@@ -43,7 +43,7 @@ spec:
             - -ec
             - |
               put() { cp "$1" "/opt/cni/bin/.$2.new"; chmod 755 "/opt/cni/bin/.$2.new"; mv "/opt/cni/bin/.$2.new" "/opt/cni/bin/$2"; }
-              put "$(python3 -c 'import cilia; print(*cilia.__path__)')/cni/cilia-cni" cilia-cni
+              put "$(python3 -c 'import cilia; print(*cilia.__path__)')/kernel/cni/cilia-cni" cilia-cni
               # containerd before 2.0 calls it for each pod.
               [ -e /opt/cni/bin/loopback ] || put /usr/lib/cni/loopback loopback
           securityContext:

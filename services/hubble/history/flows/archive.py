@@ -11,9 +11,9 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from cilia.concurrency.notify import Wakeup
 from cilia.contracts.flow_events import FlowBatch, RecalledFlows, RecallFlows
-from cilia.errors import Unavailable
+from cilia.runtime.concurrency.notify import Wakeup
+from cilia.runtime.errors import Unavailable
 from services.hubble.history.config import Retention
 from services.hubble.history.database import Database, scalar
 from services.hubble.history.flows.backlog import Backlog, FlowCounters

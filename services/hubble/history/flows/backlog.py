@@ -12,8 +12,8 @@ import msgspec
 
 from cilia.contracts.flow_events import Flow, FlowBatch, HistoryGap
 from cilia.contracts.ids import NodeName
-from cilia.diagnostics.metrics import counter
-from cilia.relay.history import MAX_SHIFT_NS
+from cilia.flows.relay.history import MAX_SHIFT_NS
+from cilia.runtime.diagnostics.metrics import counter
 from services.hubble.history.flows.writing import KeyedFlow
 
 BACKLOG_BYTES: Final = 16 << 20

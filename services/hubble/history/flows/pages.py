@@ -14,8 +14,8 @@ from msgspec.structs import replace
 
 from cilia.contracts.flow_events import Flow, HistoryGap, RecalledFlows, RecallFlows
 from cilia.contracts.timeline import Span
-from cilia.relay.gaps import common_gaps, describe_gaps, limit_gaps, overlapping
-from cilia.relay.history import MAX_SHIFT_NS, flow_key
+from cilia.flows.relay.gaps import common_gaps, describe_gaps, limit_gaps, overlapping
+from cilia.flows.relay.history import MAX_SHIFT_NS, flow_key
 from services.hubble.history.database import FOREVER, PAGE_BYTES
 
 

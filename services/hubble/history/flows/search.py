@@ -15,10 +15,10 @@ import msgspec
 
 from cilia.contracts.flow_events import Flow, RecalledFlows, RecallFlows
 from cilia.contracts.messages import Problem, ProblemCode
-from cilia.errors import Refused
+from cilia.flows.relay.gaps import limit_gaps
+from cilia.flows.relay.history import MAX_SHIFT_NS
 from cilia.flows.selection import Selection, size_problem
-from cilia.relay.gaps import limit_gaps
-from cilia.relay.history import MAX_SHIFT_NS
+from cilia.runtime.errors import Refused
 from services.hubble.history.database import FOREVER, PAGE_BYTES, scalar, select, to_json
 from services.hubble.history.flows.completeness import read_complete_nodes, read_gaps
 from services.hubble.history.flows.pages import period_of

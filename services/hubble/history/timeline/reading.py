@@ -12,7 +12,7 @@ from cilia.contracts.messages import Problem, ProblemCode
 from cilia.contracts.tables import POLICIES, PolicyObject, Table
 from cilia.contracts.timeline import ListAt, Page, PolicyMoment, Span, Timeline
 from cilia.contracts.times import format_rfc3339
-from cilia.errors import Refused
+from cilia.runtime.errors import Refused
 from services.hubble.history.database import FOREVER, PAGE_BYTES, scalar, select
 
 K = TypeVar("K")

@@ -13,11 +13,11 @@ from pathlib import Path
 from typing import Any, Final
 
 from cilia.bus import Bus
-from cilia.concurrency.lease_timing import wait_for_tick
-from cilia.concurrency.notify import Broadcast, Wakeup, finishes_within
 from cilia.contracts.tables import ENDPOINTS, IDENTITIES, NODES, POLICIES, PREFIXES, Table
-from cilia.errors import Unavailable
-from cilia.process.lifecycle import Loop
+from cilia.runtime.concurrency.lease_timing import wait_for_tick
+from cilia.runtime.concurrency.notify import Broadcast, Wakeup, finishes_within
+from cilia.runtime.errors import Unavailable
+from cilia.runtime.process.lifecycle import Loop
 from cilia.table.subscriber import ALL, TableSubscriber
 from services.hubble.history.config import Retention
 from services.hubble.history.database import Database

@@ -10,17 +10,17 @@ from typing import Any, TypeVar
 
 import msgspec
 
+from cilia.bus.rpc.calls import Calls
 from cilia.contracts import timeline
 from cilia.contracts.explanations import Explained
 from cilia.contracts.messages import Problem, ProblemCode
 from cilia.contracts.tables import ENDPOINTS, IDENTITIES, NODES, POLICIES, PREFIXES, Table
 from cilia.contracts.timeline import ExplainAt, ListAt, Page, PastEndpoint, PastIdentity, PastPolicy
 from cilia.contracts.times import format_rfc3339
-from cilia.errors import Refused
-from cilia.policy.engine.options import Options
-from cilia.policy.errors import PolicyError
-from cilia.policy.stored.state import StoredState
-from cilia.rpc.calls import Calls
+from cilia.manifests.errors import PolicyError
+from cilia.model.policy.engine.options import Options
+from cilia.model.policy.stored.state import StoredState
+from cilia.runtime.errors import Refused
 from services.hubble.history.database import Database
 from services.hubble.history.timeline.reading import read_page, read_timeline
 
@@ -41,7 +41,7 @@ class TimelineRequests:
 
     @property
     def calls(self) -> Calls:
-        """The calls, for :func:`cilia.rpc.calls.serve`."""
+        """The calls, for :func:`cilia.bus.rpc.calls.serve`."""
         return {
             **timeline.HUBBLE_TIMELINE.handled_by(lambda _: self._database.read(read_timeline)),
             **timeline.HUBBLE_POLICIES_AT.handled_by(partial(self._list, POLICIES, _converter_to(PastPolicy))),

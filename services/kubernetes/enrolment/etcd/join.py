@@ -11,10 +11,10 @@ import time
 from collections.abc import Mapping
 from pathlib import Path
 
-from cilia.concurrency.backoff import Backoff
-from cilia.errors import Unavailable
-from cilia.kvstore import EtcdConfig
-from cilia.kvstore.errors import KvstoreError
+from cilia.runtime.concurrency.backoff import Backoff
+from cilia.runtime.errors import Unavailable
+from cilia.store.kvstore import EtcdConfig
+from cilia.store.kvstore.errors import KvstoreError
 from services.kubernetes.enrolment.etcd.membership import Membership, connect_membership
 
 

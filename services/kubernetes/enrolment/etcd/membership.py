@@ -5,9 +5,9 @@ from contextlib import asynccontextmanager
 from dataclasses import dataclass
 from typing import Any
 
-from cilia.kvstore import EtcdConfig
-from cilia.kvstore.channel import Channel
-from cilia.kvstore.schema import message
+from cilia.store.kvstore import EtcdConfig
+from cilia.store.kvstore.channel import Channel
+from cilia.store.kvstore.schema import message
 
 
 @dataclass(frozen=True, slots=True)

@@ -3,9 +3,9 @@
 from contextlib import contextmanager
 from functools import partial
 
-from cilia.localcluster import processes
-from cilia.localcluster.layout import HUB_ADDRESS
-from cilia.localcluster.namespaces import ip
+from cilia.cli.localcluster import processes
+from cilia.cli.localcluster.layout import HUB_ADDRESS
+from cilia.cli.localcluster.namespaces import ip
 from laboratory.balancing.manifests import NAMESPACE, PORT, TARGET_PORT, service
 from laboratory.balancing.second_link import second_link
 from laboratory.bgp.manifests import cilium_object

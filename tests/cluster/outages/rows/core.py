@@ -7,8 +7,8 @@ from functools import partial
 
 import pytest
 
-from cilia.errors import Refused
-from cilia.localcluster.namespaces import ip
+from cilia.cli.localcluster.namespaces import ip
+from cilia.runtime.errors import Refused
 from laboratory.faults.disks import Disk
 from laboratory.traffic.flood import flooding
 from tests.cluster.outages.probes import ALLOWED

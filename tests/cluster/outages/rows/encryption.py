@@ -7,8 +7,8 @@ import struct
 from contextlib import ExitStack, chdir, contextmanager
 from functools import partial
 
-from cilia.localcluster.mesh import connect, disconnect
-from cilia.localcluster.namespaces import ip
+from cilia.cli.localcluster.mesh import connect, disconnect
+from cilia.cli.localcluster.namespaces import ip
 from laboratory.cluster import LocalCluster
 from laboratory.encryption import encrypt
 from laboratory.partitions import Plane, cut

@@ -6,8 +6,8 @@ import ssl
 from contextlib import contextmanager
 from pathlib import Path
 
-from cilia.localcluster.namespaces import ip
-from cilia.proxy.files import proxy_directory
+from cilia.cli.localcluster.namespaces import ip
+from cilia.model.http.files import proxy_directory
 from laboratory.certificates import secret_manifest, self_signed
 from laboratory.dns.servers import dnsmasq
 from tests.cluster.helper_processes import dns_supervisor, envoy_in, frozen_processes, proxy_supervisor, send_signal

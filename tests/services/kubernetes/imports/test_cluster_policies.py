@@ -7,7 +7,7 @@ from aiohttp import web
 
 from cilia.contracts.messages import Empty
 from cilia.contracts.replicas import ReplicaStatus
-from cilia.replica import editions
+from cilia.store.replica import editions
 from laboratory.cluster_policies import ALL_PODS, KIND, cluster_policy, egress, ingress, pods
 from laboratory.kubernetes.gateway_api import definition
 from laboratory.requests import ask

@@ -4,14 +4,14 @@ from unittest.mock import AsyncMock
 
 from aiohttp import web
 
-from cilia.balancing.egress import ANNOUNCE
 from cilia.contracts.messages import Empty
 from cilia.contracts.replicas import ReplicaStatus
-from cilia.replica import editions
+from cilia.model.balancing.egress import ANNOUNCE
+from cilia.store.replica import editions
 from laboratory.requests import ask
 from laboratory.wait import wait_until, wait_while
 from tests.services.test_egress_policies import agent
-from tests.unit.egress.objects import KIND, entry, manifest
+from tests.unit.model.egress.objects import KIND, entry, manifest
 
 
 async def test_rejected_policy_has_no_gateway_or_keeps_its_accepted_version(rig, monkeypatch):

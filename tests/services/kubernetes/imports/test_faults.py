@@ -18,9 +18,9 @@ from cilia.contracts.loadbalancer import ApplyServices
 from cilia.contracts.messages import ProblemCode, Revised
 from cilia.contracts.origins import Fence
 from cilia.contracts.policies import ApplyPolicies
-from cilia.errors import Refused
-from cilia.kvstore import EtcdConfig, connect_kvstore
-from cilia.replica import mirror
+from cilia.runtime.errors import Refused
+from cilia.store.kvstore import EtcdConfig, connect_kvstore
+from cilia.store.replica import mirror
 from laboratory.kubernetes.fake_api.server import Call, FakeApiServer
 from laboratory.kubernetes.fake_api.storage import Json
 from laboratory.programs.servers import Server, start_etcd, start_nats

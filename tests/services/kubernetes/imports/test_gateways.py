@@ -8,8 +8,8 @@ from unittest.mock import AsyncMock
 import pytest
 
 from cilia.contracts.gateways import CONTROLLER_NAME
-from cilia.policy.language.objects import MAX_CHARACTERS
-from cilia.replica import editions
+from cilia.manifests.objects import MAX_CHARACTERS
+from cilia.store.replica import editions
 from laboratory.kubernetes.fake_api.objects import namespace
 from laboratory.kubernetes.gateway_api import build, definition, gateway, ingress, route
 from laboratory.wait import wait_until, wait_while

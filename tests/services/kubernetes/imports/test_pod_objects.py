@@ -6,8 +6,8 @@ from laboratory.kubernetes.fake_api.objects import namespace, pod
 from laboratory.wait import wait_until
 from tests.services.kubernetes.imports.rig import Rig
 from tests.services.kubernetes.test_workloads import WEB, subscribed
-from tests.unit.balancing.objects import POD_POOL, REDIRECT, pod_pool, ports, redirect
 from tests.unit.kubernetes.imports.manifests import service
+from tests.unit.model.balancing.objects import POD_POOL, REDIRECT, pod_pool, ports, redirect
 
 
 async def test_pod_ip_pools_and_redirect_policies_report_readiness_in_status(rig: Rig) -> None:

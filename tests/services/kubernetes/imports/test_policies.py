@@ -10,9 +10,9 @@ from cilia.contracts.explanations import Explained, ExplainFlow, PeerSelector
 from cilia.contracts.messages import Empty
 from cilia.contracts.policies import ApplyPolicies, DeletePolicies, PoliciesChanged
 from cilia.contracts.replicas import ReplicaStatus
-from cilia.policy.engine.options import Mode
-from cilia.policy.language.enforcement import Enforcement
-from cilia.policy.reduction.second_names import second_key
+from cilia.model.policy.engine.options import Mode
+from cilia.model.policy.language.enforcement import Enforcement
+from cilia.model.policy.reduction.second_names import second_key
 from laboratory.kubernetes.fake_api.server import Call
 from laboratory.requests import ask
 from laboratory.wait import wait_until
@@ -76,7 +76,7 @@ async def test_invalid_kubernetes_policy_update_keeps_pods_isolated(rig: Rig) ->
 async def test_oversized_kubernetes_policy_is_partly_enforced_until_it_fits(
     rig: Rig, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    limit = "cilia.dns.patterns.MAX_LIST_BYTES"
+    limit = "cilia.model.dns.patterns.MAX_LIST_BYTES"
     monkeypatch.setattr(limit, 5)
     body = cnp(egress=[{"toFQDNs": [{"matchName": "a.test"}]}])
     rig.api.apply(body)

@@ -1,6 +1,6 @@
 """The end of a recovery of etcd's data follows all imports from the API server."""
 
-from cilia.replica.marks import Step
+from cilia.store.replica.marks import Step
 from laboratory.certificates import secret_manifest
 from laboratory.kubernetes.agents import register
 from laboratory.wait import wait_until

@@ -3,7 +3,7 @@
 import pytest
 
 from cilia.contracts.secrets import DeleteSecret, SecretChanged
-from cilia.errors import Refused
+from cilia.runtime.errors import Refused
 from laboratory.certificates import secret_manifest
 from laboratory.requests import ask
 from laboratory.wait import wait_until

@@ -5,8 +5,8 @@ from unittest.mock import Mock
 import pytest
 
 from services.agent.base import helper_process
+from services.agent.base.config import Config
 from services.agent.base.helper_process import HelperDown, HelperProcess
-from services.agent.config import Config
 
 
 @pytest.mark.parametrize(

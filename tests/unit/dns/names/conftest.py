@@ -9,11 +9,11 @@ import dns.message
 import pytest
 
 from cilia.contracts.services import Backend, BackendKey, Balancing, Service, ServicePort, ServiceType
-from cilia.dns.files import NAMES_FILE
-from cilia.dns.zone import ResolverSettings
-from services.agent.lb.balancer.directory import ServiceView
-from services.agent.lb.names.records import service_records
-from services.agent.lb.names.writer import ZoneWriter
+from cilia.model.dns.files import NAMES_FILE
+from cilia.model.dns.zone import ResolverSettings
+from services.agent.core.balancer.directory import ServiceView
+from services.agent.features.names.records import service_records
+from services.agent.features.names.writer import ZoneWriter
 from services.dns.names import server
 from services.dns.names.role import NamesRole
 

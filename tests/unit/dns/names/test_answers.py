@@ -7,9 +7,9 @@ from dns.rcode import BADVERS, NOERROR, NXDOMAIN, REFUSED
 
 from cilia.contracts.pod_names import PodNames
 from cilia.contracts.services import BackendState
-from cilia.dns.zone import shard_of, shard_paths
-from services.agent.lb.names.records import pod_records
-from services.agent.lb.names.writer import ZoneWriter
+from cilia.model.dns.zone import shard_of, shard_paths
+from services.agent.features.names.records import pod_records
+from services.agent.features.names.writer import ZoneWriter
 
 WEB, DB = "web.shop.svc.cluster.local.", "db.shop.svc.cluster.local."
 

@@ -5,16 +5,16 @@ import json
 import pytest
 from msgspec.structs import replace
 
+from cilia.client.docker.containers import COMPOSE_PREFIX, aliases_of
 from cilia.contracts.pod_names import POD_NAMES, PodNames
 from cilia.contracts.tables import Endpoint
-from cilia.dns.resolv_conf import ResolvConf, parse_resolv_conf
-from cilia.docker.containers import COMPOSE_PREFIX, aliases_of
-from cilia.errors import BadConfig
-from services.agent.config import Config
-from services.agent.lb.names.settings import NamesConfig
-from services.agent.pods.cni.resolver import set_resolver
-from services.agent.pods.workloads.settings import KubernetesConfig
-from services.agent.preflight.firewall import Table, find_blocks
+from cilia.model.dns.resolv_conf import ResolvConf, parse_resolv_conf
+from cilia.runtime.errors import BadConfig
+from services.agent.base.config import Config
+from services.agent.features.cni.resolver import set_resolver
+from services.agent.features.names.settings import NamesConfig
+from services.agent.features.workloads.settings import KubernetesConfig
+from services.agent.programs.preflight.firewall import Table, find_blocks
 from services.identity.endpoints import EndpointIndex
 
 WANTED = ResolvConf(("10.1.0.1",), ("shop.svc.cluster.local",), ("ndots:5",))

@@ -5,8 +5,8 @@ from dns.rcode import NXDOMAIN, REFUSED
 
 from cilia.contracts.networks import JoinedNetwork, NetworkMembership
 from cilia.contracts.pod_names import PodNames
-from cilia.dns.views import View, client_name
-from services.agent.lb.names.records import pod_records
+from cilia.model.dns.views import View, client_name
+from services.agent.features.names.records import pod_records
 
 WEB, API, DB, OTHER = (f"127.77.0.{number}" for number in (10, 11, 12, 13))
 

@@ -9,9 +9,9 @@ import dns.rrset
 import pytest
 from dns.rcode import FORMERR, NOERROR, REFUSED, SERVFAIL
 
-from cilia.dns.zone import ResolverSettings
-from cilia.errors import Failure
-from cilia.net.socket_store import store_sockets
+from cilia.kernel.socket_store import store_sockets
+from cilia.model.dns.zone import ResolverSettings
+from cilia.runtime.errors import Failure
 from laboratory.wait import wait_until
 from services.dns.names import server, upstream
 from tests.unit.dns.names.conftest import ADDRESS, CLIENT

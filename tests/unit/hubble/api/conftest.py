@@ -4,12 +4,12 @@ from collections.abc import AsyncIterator
 
 import pytest
 
-from cilia.hubble.api import hubble_api
-from cilia.hubble.transport import GrpcServer, Services
-from cilia.relay.live import in_background
+from cilia.flows.hubble.api import hubble_api
+from cilia.flows.hubble.transport import GrpcServer, Services
+from cilia.flows.relay.live import in_background
 from laboratory.hubble_client import HubbleClient, open_client
 from laboratory.wait import wait_until
-from tests.unit.relay.nodes import Nodes, running_nodes
+from tests.unit.flows.relay.nodes import Nodes, running_nodes
 
 
 @pytest.fixture
@@ -20,7 +20,7 @@ async def nodes() -> AsyncIterator[Nodes]:
 
 @pytest.fixture
 def api(nodes: Nodes, monkeypatch: pytest.MonkeyPatch) -> Services:
-    monkeypatch.setattr("cilia.hubble.api.POLL_SECONDS", 0.01)
+    monkeypatch.setattr("cilia.flows.hubble.api.POLL_SECONDS", 0.01)
     return hubble_api(nodes.relay, "east", lambda: "" if nodes.bus.connected else "away", is_secure=True)
 
 

@@ -4,12 +4,12 @@ from msgspec.structs import replace
 
 from cilia.contracts.direction import Direction
 from cilia.contracts.flow_events import Flow, FlowKind, FlowVerdict
+from cilia.flows.hubble.encoder import FlowEncoder
+from cilia.flows.hubble.requests import EventSelection, read_query
+from cilia.flows.hubble.schema import message_class
 from cilia.flows.selection import Selection
-from cilia.hubble.encoder import FlowEncoder
-from cilia.hubble.requests import EventSelection, read_query
-from cilia.hubble.schema import message_class
-from tests.unit.commands.samples import NODE1, NODE2
-from tests.unit.relay.nodes import START, Nodes
+from tests.unit.cli.commands.samples import NODE1, NODE2
+from tests.unit.flows.relay.nodes import START, Nodes
 
 ALLOWED = Flow(
     *(START + 1, NODE1, FlowKind.VERDICT, FlowVerdict.FORWARDED, "tcp", "10.0.0.2", "10.0.1.3", 40000, 80, 300, 400),

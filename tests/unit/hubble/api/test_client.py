@@ -10,9 +10,9 @@ from msgspec.structs import replace
 
 from cilia.contracts.agent_events import AgentEventKind
 from laboratory.hubble_client import HubbleClient
+from tests.unit.flows.relay.nodes import Nodes
 from tests.unit.hubble.api.samples import see_samples
 from tests.unit.hubble.api.test_filters import letters
-from tests.unit.relay.nodes import Nodes
 
 DEFAULT_MASK = """time verdict ethernet IP l4 source.identity source.namespace source.pod_name destination.identity
     destination.namespace destination.pod_name Type node_name l7 event_type source_service destination_service is_reply

@@ -4,8 +4,8 @@ import pytest
 from msgspec.structs import replace
 
 from cilia.client.flows.descriptions import describe_flow
-from cilia.errors import BadInput
-from cilia.hubble.flows import as_hubble
+from cilia.flows.hubble.flows import as_hubble
+from cilia.runtime.errors import BadInput
 from services.hubble.history.flows.rows import decode_term, encode_terms
 from services.hubble.otlp.records import to_log_record
 from tests.unit.hubble.api.samples import ALLOWED, FLOWS, selected

@@ -16,10 +16,10 @@ from cilia.contracts.flow_events import (
     PolicyMatch,
     Totals,
 )
-from cilia.hubble.encoder import FlowEncoder
-from cilia.hubble.events import Origin, events_of
-from cilia.hubble.flows import Response, response_of
-from cilia.hubble.masks import CLIENT_DEFAULT, read_mask
+from cilia.flows.hubble.encoder import FlowEncoder
+from cilia.flows.hubble.events import Origin, events_of
+from cilia.flows.hubble.flows import Response, response_of
+from cilia.flows.hubble.masks import CLIENT_DEFAULT, read_mask
 from tests.unit.hubble.api.samples import ALLOWED, DENIED, FLOWS
 
 BY_TYPE = {bool: (False, True), int: (0, ord("%")), str: ("", "K/%b/ü:"), tuple: ((), ("K/%s/n",))}
@@ -67,7 +67,7 @@ def test_encoder_with_warm_caches_notices_a_change_of_any_flow_field(paths):
 
 
 def test_encoder_follows_node_labels_and_bounds_its_caches(monkeypatch):
-    monkeypatch.setattr("cilia.hubble.encoder.MAX_TEMPLATES", 4)
+    monkeypatch.setattr("cilia.flows.hubble.encoder.MAX_TEMPLATES", 4)
     labels = {}
     encoder = FlowEncoder("east", labels.get)
     for number in range(20):

@@ -4,7 +4,7 @@ import pytest
 from msgspec.structs import replace
 
 from cilia.client.flows.descriptions import describe_flow
-from cilia.hubble.flows import as_hubble
+from cilia.flows.hubble.flows import as_hubble
 from services.hubble.otlp.records import to_log_record
 from tests.unit.hubble.api.samples import ALLOWED, FLOWS, selected
 

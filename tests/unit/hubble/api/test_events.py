@@ -10,12 +10,12 @@ from msgspec.structs import replace
 
 from cilia.contracts.direction import Direction
 from cilia.contracts.flow_events import EgressVerdict, FlowVerdict, PolicyMatch
-from cilia.hubble.encoder import FlowEncoder
-from cilia.hubble.events import events_of, main_event
-from cilia.hubble.flows import Response, response_of
-from cilia.hubble.masks import read_mask
-from cilia.hubble.requests import EventSelection
-from cilia.hubble.schema import message_class
+from cilia.flows.hubble.encoder import FlowEncoder
+from cilia.flows.hubble.events import events_of, main_event
+from cilia.flows.hubble.flows import Response, response_of
+from cilia.flows.hubble.masks import read_mask
+from cilia.flows.hubble.requests import EventSelection
+from cilia.flows.hubble.schema import message_class
 from tests.unit.hubble.api.samples import ALLOWED, DENIED, FLOWS, TRACED, selected
 from tests.unit.hubble.api.test_dns import FLOWS as DNS_FLOWS
 from tools.tree import ROOT

@@ -9,12 +9,12 @@ from hypothesis import given
 from hypothesis import strategies as st
 from msgspec.structs import replace
 
-from cilia.errors import BadInput
-from cilia.hubble.flows import uuid_of
-from cilia.hubble.schema import message_class
+from cilia.flows.hubble.flows import uuid_of
+from cilia.flows.hubble.schema import message_class
+from cilia.runtime.errors import BadInput
 from laboratory.hubble_client import HubbleClient, Json
+from tests.unit.flows.relay.nodes import Nodes
 from tests.unit.hubble.api.samples import ALLOWED, FLOWS, see_samples, selected
-from tests.unit.relay.nodes import Nodes
 
 PACKET_CASES: dict[str, list[tuple[Any, str]]] = {
     "source_ip": [("10.0.0.2", "atde"), ("10.0.1.9/24", "r"), ("fd00::/64", "p")],

@@ -6,10 +6,10 @@ import pytest
 from grpclib.client import Channel, UnaryStreamMethod
 from grpclib.config import Configuration
 
-from cilia.hubble.flows import Response
-from cilia.hubble.schema import message_class
-from cilia.hubble.transport import GrpcServer
-from cilia.relay.live import in_background
+from cilia.flows.hubble.flows import Response
+from cilia.flows.hubble.schema import message_class
+from cilia.flows.hubble.transport import GrpcServer
+from cilia.flows.relay.live import in_background
 
 
 @pytest.mark.parametrize("window", [65_535, 1 << 22])

@@ -8,12 +8,12 @@ from msgspec.structs import replace
 
 from cilia.client.flows.descriptions import describe_flow, explain_arguments
 from cilia.contracts.flow_events import HttpDetails, ObserveFlows
-from cilia.errors import BadInput
+from cilia.flows.hubble.encoder import FlowEncoder
+from cilia.flows.hubble.events import events_of, main_event
+from cilia.flows.hubble.flows import response_of
+from cilia.flows.hubble.json_lines import LineEncoder
 from cilia.flows.selection import Selection
-from cilia.hubble.encoder import FlowEncoder
-from cilia.hubble.events import events_of, main_event
-from cilia.hubble.flows import response_of
-from cilia.hubble.json_lines import LineEncoder
+from cilia.runtime.errors import BadInput
 from services.hubble.otlp.config import OtlpConfig
 from services.hubble.otlp.records import to_log_record
 from services.hubble.web.links import ServiceMapLinks

@@ -16,15 +16,15 @@ import pytest
 from h2.connection import H2Connection
 from h2.events import ConnectionTerminated, DataReceived, PingAckReceived
 
+from cilia.cli.localcluster.credentials import make_credentials
 from cilia.contracts.principals import read_principal
-from cilia.diagnostics.metrics import Metrics
-from cilia.hubble.transport import Services
-from cilia.localcluster.credentials import make_credentials
-from cilia.relay.live import Backlog, in_background
+from cilia.flows.hubble.transport import Services
+from cilia.flows.relay.live import Backlog, in_background
+from cilia.runtime.diagnostics.metrics import Metrics
 from laboratory.hubble_client import HubbleClient, open_client
 from laboratory.wait import wait_until
 from services.hubble.api import ApiConfig, api_loops
-from tests.unit.relay.nodes import Nodes
+from tests.unit.flows.relay.nodes import Nodes
 
 FOLLOW = b"\x18\x01"
 HEADERS = {":method": "POST", ":scheme": "http", ":authority": "hubble", ":path": "/observer.Observer/GetFlows"}
@@ -121,7 +121,7 @@ async def test_hubble_api_rejects_malicious_request(client: HubbleClient, reques
 async def test_hubble_api_calls_over_concurrency_limit_get_resource_exhausted(
     client: HubbleClient, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("cilia.hubble.transport.MAX_CALLS", 1)
+    monkeypatch.setattr("cilia.flows.hubble.transport.MAX_CALLS", 1)
     async with client.following():
         with pytest.raises(grpc.aio.AioRpcError, match="RESOURCE_EXHAUSTED"):
             await client.flows()

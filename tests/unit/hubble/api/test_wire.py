@@ -13,14 +13,14 @@ from msgspec.structs import replace
 
 from cilia import __version__
 from cilia.contracts.flow_events import Flow, PolicyMatch
-from cilia.hubble.encoder import FlowEncoder
-from cilia.hubble.events import main_event
-from cilia.hubble.flows import response_of
-from cilia.hubble.reasons import DROP_REASONS
-from cilia.hubble.schema import POOL
+from cilia.flows.hubble.encoder import FlowEncoder
+from cilia.flows.hubble.events import main_event
+from cilia.flows.hubble.flows import response_of
+from cilia.flows.hubble.reasons import DROP_REASONS
+from cilia.flows.hubble.schema import POOL
 from laboratory.hubble_client import HubbleClient
+from tests.unit.flows.relay.nodes import Nodes
 from tests.unit.hubble.api.samples import ALLOWED, DENIED, FLOWS, see_samples
-from tests.unit.relay.nodes import Nodes
 from tools.proto import DESCRIPTORS, compile_descriptors
 
 FILTER_FIELDS = """source_ip source_pod destination_ip destination_pod verdict event_type source_fqdn destination_fqdn

@@ -10,7 +10,7 @@ from msgspec.structs import replace
 
 from cilia.contracts.flow_events import AgentRun, HistoryGap, ObserveFlows, StreamPosition
 from services.hubble.history.flows.completeness import NODE_GAPS, add_gaps, read_gaps
-from tests.unit.commands.samples import NODE1, NODE2
+from tests.unit.cli.commands.samples import NODE1, NODE2
 from tests.unit.hubble.history.archives import ALL, HOUR, NOW, Clock, batch, flow, in_memory, kept, opened, write
 
 SECOND = 10**9

@@ -8,8 +8,8 @@ from pathlib import Path
 
 import pytest
 
-from cilia.errors import Unavailable
-from cilia.localcluster.mounts import unmount_below
+from cilia.cli.localcluster.mounts import unmount_below
+from cilia.runtime.errors import Unavailable
 from laboratory.faults.disks import Disk
 from tests.unit.hubble.history.archives import ALL, Clock, batch, bulky, flow, kept, opened, write
 

@@ -6,8 +6,8 @@ from pathlib import Path
 
 import pytest
 
-from cilia.errors import Unavailable
-from cilia.files.formats import FORMAT_VERSION, UNVERSIONED
+from cilia.runtime.errors import Unavailable
+from cilia.runtime.files.formats import FORMAT_VERSION, UNVERSIONED
 from services.hubble.history.database import scalar
 from tests.unit.hubble.history.archives import ALL, flow, kept, opened, write
 

@@ -13,16 +13,16 @@ from msgspec.structs import replace
 
 from cilia.contracts.flow_events import Flow, HistoryGap, RecalledFlows, RecallFlows
 from cilia.contracts.timeline import Coverage, Span
-from cilia.errors import Unavailable
-from cilia.relay.gaps import FOREVER, MAX_GAPS, limit_gaps
-from cilia.relay.history import HistoryReader
-from cilia.relay.live import in_background
+from cilia.flows.relay.gaps import FOREVER, MAX_GAPS, limit_gaps
+from cilia.flows.relay.history import HistoryReader
+from cilia.flows.relay.live import in_background
+from cilia.runtime.errors import Unavailable
 from services.hubble.history.flows.pages import merge_pages
 from services.hubble.history.flows.search import Search
 from services.hubble.history.replicas import Replicas
 from tests.fakes.bus import Broker
 from tests.fakes.clock import in_fake_time
-from tests.unit.commands.samples import NODE1, NODE2
+from tests.unit.cli.commands.samples import NODE1, NODE2
 from tests.unit.hubble.history.archives import ALL, NOW, flow, in_memory
 
 

@@ -10,6 +10,7 @@ from typing import Any
 
 import pytest
 
+from cilia.bus.rpc.calls import serve
 from cilia.contracts.explanations import Explained, ExplainFlow, PeerSelector, VerdictReason
 from cilia.contracts.flow_events import ObserveFlows, RecallFlows
 from cilia.contracts.ids import EndpointId, Identity, NodeName
@@ -17,10 +18,9 @@ from cilia.contracts.labels import NAMESPACE
 from cilia.contracts.messages import Empty, Message
 from cilia.contracts.tables import Endpoint, EndpointKey, IdentityRow, Node, PolicyObject
 from cilia.contracts.timeline import ExplainAt, ListAt, Page, PastEndpoint, PastIdentity, PastPolicy, Span, Timeline
-from cilia.diagnostics.metrics import Metrics
-from cilia.errors import Refused
-from cilia.process.lifecycle import supervise
-from cilia.rpc.calls import serve
+from cilia.runtime.diagnostics.metrics import Metrics
+from cilia.runtime.errors import Refused
+from cilia.runtime.process.lifecycle import supervise
 from cilia.table.publisher import TablePublisher
 from laboratory.wait import wait_until
 from services.hubble.history.config import HistoryConfig

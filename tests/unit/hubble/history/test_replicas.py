@@ -12,8 +12,8 @@ from msgspec.structs import replace
 from cilia.contracts.flow_events import RecalledFlows
 from cilia.contracts.messages import Empty, Message
 from cilia.contracts.timeline import Coverage, ListAt, Page, Span
-from cilia.errors import Unavailable
-from cilia.relay.live import in_background
+from cilia.flows.relay.live import in_background
+from cilia.runtime.errors import Unavailable
 from services.hubble.history.database import FOREVER
 from services.hubble.history.flows.pages import with_downtime
 from services.hubble.history.replicas import Replicas, replicas_covering_more

@@ -7,10 +7,10 @@ from typing import Any
 import pytest
 from msgspec.structs import replace
 
-from cilia.configuration.config import load
 from cilia.contracts.flow_events import ObserveFlows
 from cilia.contracts.ids import NodeName
-from cilia.errors import BadConfig
+from cilia.runtime.configuration.config import load
+from cilia.runtime.errors import BadConfig
 from services.hubble.config import Config
 from services.hubble.history.database import scalar
 from services.hubble.history.flows.backlog import Backlog, FlowCounters

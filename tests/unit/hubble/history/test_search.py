@@ -24,8 +24,8 @@ from cilia.contracts.flow_events import (
     Totals,
 )
 from cilia.contracts.ids import NodeName
-from cilia.errors import Refused
 from cilia.flows.selection import Selection
+from cilia.runtime.errors import Refused
 from services.hubble.history.flows import pushdown, search
 from services.hubble.history.flows.search import Search
 from tests.unit.hubble.history.archives import ALL, NOW, bulky, flow, in_memory, joined, pages

@@ -10,7 +10,7 @@ import pytest
 
 from cilia.contracts.tables import POLICIES, PolicyObject
 from cilia.contracts.timeline import ListAt, PolicyMoment
-from cilia.errors import Refused
+from cilia.runtime.errors import Refused
 from services.hubble.history.config import Retention
 from services.hubble.history.database import used_bytes
 from services.hubble.history.timeline.journal import Journal, RowChange

@@ -11,9 +11,9 @@ from msgspec.structs import replace
 from opentelemetry.proto.collector.logs.v1.logs_service_pb2 import ExportLogsPartialSuccess, ExportLogsServiceResponse
 
 from cilia.contracts.flow_events import Flow, FlowBatch
-from cilia.diagnostics.metrics import Metrics
 from cilia.flows.observation import encode_batch
-from cilia.relay import live
+from cilia.flows.relay import live
+from cilia.runtime.diagnostics.metrics import Metrics
 from laboratory.programs.servers import free_port
 from laboratory.wait import wait_until
 from services.hubble.otlp import export

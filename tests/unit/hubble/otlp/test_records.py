@@ -4,12 +4,12 @@ import pytest
 from msgspec.structs import replace
 from opentelemetry.proto.logs.v1.logs_pb2 import SEVERITY_NUMBER_INFO, SEVERITY_NUMBER_WARN
 
-from cilia.configuration.config import load
 from cilia.contracts.direction import Direction
 from cilia.contracts.flow_events import EgressVerdict, Flow, FlowKind, FlowVerdict
 from cilia.contracts.ids import NodeName
-from cilia.errors import BadConfig
 from cilia.flows.selection import Selection
+from cilia.runtime.configuration.config import load
+from cilia.runtime.errors import BadConfig
 from services.hubble.otlp.config import OtlpConfig
 from services.hubble.otlp.records import to_log_record
 from tests.fakes.collector import attributes

@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 from cilia.contracts.principals import Principal, Role
-from cilia.pki.authority import issue, make_authority
+from cilia.runtime.pki.authority import issue, make_authority
 from laboratory.wait import wait_until
 from services.hubble.otlp import export
 from tests.kubernetes.test_client import open_sockets

@@ -11,10 +11,10 @@ import pytest
 from aiohttp import ClientSession
 
 from cilia.client.session import Session
-from cilia.errors import Unavailable
-from cilia.relay.live import in_background
-from cilia.relay.notifications import Item
-from cilia.relay.query import FlowQuery
+from cilia.flows.relay.live import in_background
+from cilia.flows.relay.notifications import Item
+from cilia.flows.relay.query import FlowQuery
+from cilia.runtime.errors import Unavailable
 from laboratory.wait import wait_until
 from services.hubble.web.api import Api
 from services.hubble.web.config import WebConfig

@@ -9,8 +9,8 @@ import pytest
 from aiohttp import ClientSession
 from yarl import URL
 
-from cilia.errors import BadConfig
-from cilia.relay.live import in_background
+from cilia.flows.relay.live import in_background
+from cilia.runtime.errors import BadConfig
 from laboratory.wait import wait_until
 from services.hubble.web import server
 from services.hubble.web.access import read_token

@@ -13,10 +13,10 @@ from typing import Any
 import pytest
 from aiohttp import ClientError, ClientSession
 
+from cilia.cli.localcluster.credentials import make_credentials
 from cilia.contracts.principals import HUBBLE_HOST
-from cilia.localcluster.credentials import make_credentials
-from cilia.net.tls import Credentials
-from cilia.pki.directory import PkiDirectory, read_principals
+from cilia.runtime.net.tls import Credentials
+from cilia.runtime.pki.directory import PkiDirectory, read_principals
 from laboratory.wait import wait_until
 from tests.unit.hubble.web.conftest import TOKEN, Sources
 
@@ -91,7 +91,7 @@ async def test_web_ui_tls_session_resumption_is_disabled(port: int, tmp_path: Pa
 async def test_web_ui_connections_without_tls_handshake_are_evicted(
     port: int, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("cilia.net.listener.MAX_HANDSHAKES", 1)
+    monkeypatch.setattr("cilia.runtime.net.listener.MAX_HANDSHAKES", 1)
     silent, writer = await asyncio.open_connection("127.0.0.1", port)
     assert await ask(port, tmp_path / "ours", tmp_path / "ours/observer.ann") == 200
     await wait_until(silent.at_eof)

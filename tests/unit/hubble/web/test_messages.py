@@ -6,7 +6,7 @@ import json
 import re
 
 from cilia.contracts import realisation
-from cilia.policy.observed import comparison
+from cilia.model.policy.observed import comparison
 from services.hubble.web import messages
 from tools.tree import ROOT
 

@@ -14,11 +14,11 @@ from cilia.client.status.responses import StatusResponses
 from cilia.contracts.agent import AgentStatus
 from cilia.contracts.ids import NodeName
 from cilia.contracts.node_health import WHOLE_ROW, NodeHealth, PeerHealth, Reachability
-from cilia.errors import Unavailable
-from cilia.relay.live import in_background
+from cilia.flows.relay.live import in_background
+from cilia.runtime.errors import Unavailable
 from services.hubble.web import overview
 from services.hubble.web.messages import Path
-from tests.unit.commands.samples import status
+from tests.unit.cli.commands.samples import status
 from tests.unit.hubble.web.samples import NODE
 
 

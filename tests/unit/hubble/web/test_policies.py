@@ -7,7 +7,7 @@ from cilia.contracts.direction import Direction
 from cilia.contracts.explanations import Explained, RulePath, Side, VerdictReason
 from cilia.contracts.messages import Problem, ProblemCode
 from cilia.contracts.timeline import Page, PastPolicy, PolicyMoment, Span, Timeline
-from cilia.errors import Refused
+from cilia.runtime.errors import Refused
 from tests.unit.hubble.web.conftest import Sources
 
 KEY = "NetworkPolicy/shop/db"

@@ -10,8 +10,8 @@ from aiohttp import ClientResponse, ClientSession
 from msgspec.structs import replace
 
 from cilia.contracts.flows import FlowPage
-from cilia.errors import Unavailable
-from cilia.relay.notifications import LiveStart
+from cilia.flows.relay.notifications import LiveStart
+from cilia.runtime.errors import Unavailable
 from laboratory.wait import wait_until
 from services.hubble.web import api, feed
 from services.hubble.web.messages import Update

@@ -8,8 +8,8 @@ from msgspec.structs import replace
 
 from cilia.contracts.direction import Direction
 from cilia.contracts.flow_events import Flow, FlowKind, Totals
+from cilia.flows.relay.notifications import Loss, LossCause, NodeChange, NodeState
 from cilia.flows.selection import Selection
-from cilia.relay.notifications import Loss, LossCause, NodeChange, NodeState
 from services.hubble.web.links import MAX_LINKS
 from services.hubble.web.messages import Update, Volume
 from services.hubble.web.selection import read_filter

@@ -9,8 +9,8 @@ from pathlib import Path
 import pytest
 from aiohttp import ClientSession
 
-from cilia.errors import BadInput, Unavailable
-from cilia.relay.live import in_background
+from cilia.flows.relay.live import in_background
+from cilia.runtime.errors import BadInput, Unavailable
 from laboratory.wait import wait_until
 from services.hubble.web import what_if
 from services.hubble.web.server import MAX_BODY_BYTES

@@ -7,17 +7,17 @@ from random import Random
 
 import msgspec
 
+from cilia.bus.rpc.calls import serve
 from cilia.contracts.encryption import ChangeEncryption, EncryptionStatus, Phase
 from cilia.contracts.ids import NodeName
 from cilia.contracts.ipam import RegisterNode
 from cilia.contracts.keys import Keys
 from cilia.contracts.messages import Empty
 from cilia.contracts.tables import Pool
-from cilia.kvstore import Changes
-from cilia.replica.informer import apply_events
-from cilia.replica.leadership import leader_fence
-from cilia.replica.unreadable import Unreadable
-from cilia.rpc.calls import serve
+from cilia.store.kvstore import Changes
+from cilia.store.replica.informer import apply_events
+from cilia.store.replica.leadership import leader_fence
+from cilia.store.replica.unreadable import Unreadable
 from services.ipam.cache import IpamCache
 from services.ipam.encryption.leader import EncryptionLeader
 from services.ipam.encryption.recovery import Recovery

@@ -15,9 +15,9 @@ from cilia.contracts.ids import NodeName
 from cilia.contracts.ipam import UnregisterNode
 from cilia.contracts.mesh import Membership, Remote
 from cilia.contracts.tables import Node
-from cilia.diagnostics.metrics import Metrics
-from cilia.errors import Unavailable
-from cilia.replica.live_rows import restore_rows
+from cilia.runtime.diagnostics.metrics import Metrics
+from cilia.runtime.errors import Unavailable
+from cilia.store.replica.live_rows import restore_rows
 from services.ipam.cache import IpamCache
 from services.ipam.encryption.leader import DRAIN_SECONDS
 from services.ipam.encryption.poller import CONCURRENCY, TIMEOUT_SECONDS, Poller

@@ -10,7 +10,7 @@ from msgspec.structs import replace
 from cilia.contracts.encryption import DEFAULT_PORT, Phase, Plan, Step
 from cilia.contracts.ids import NodeName
 from cilia.contracts.ipam import RegisterNode
-from cilia.errors import Refused, Unavailable
+from cilia.runtime.errors import Refused, Unavailable
 from services.ipam.encryption.cache import read_plan
 from services.ipam.encryption.recovery import JOIN_SECONDS, recover_plan
 from services.ipam.encryption.settings import Settings

@@ -4,12 +4,12 @@ import msgspec
 import pytest
 from msgspec.structs import replace
 
-from cilia.configuration.config import load
 from cilia.contracts.encryption import ChangeEncryption, Phase
 from cilia.contracts.ids import Incarnation
 from cilia.contracts.ipam import RegisterNode
 from cilia.contracts.tables import Staleness, WireguardKey
-from cilia.errors import BadConfig, Refused, Unavailable
+from cilia.runtime.configuration.config import load
+from cilia.runtime.errors import BadConfig, Refused, Unavailable
 from services.ipam.config import Config
 from services.ipam.encryption.settings import Settings
 from tests.fakes.clock import in_fake_time, settle

@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from cilia.errors import BadConfig
+from cilia.runtime.errors import BadConfig
 from laboratory.kubernetes.fake_api.objects import namespace
 from laboratory.kubernetes.fake_api.server import FakeApiServer
 from laboratory.programs.servers import free_port

@@ -7,7 +7,7 @@ from contextlib import asynccontextmanager
 import pytest
 from aiohttp import web
 
-from cilia.net.tls import KeyPair
+from cilia.runtime.net.tls import KeyPair
 from laboratory.certificates import self_signed
 from laboratory.programs.servers import free_port
 from services.kubernetes.api.client import Request, connect_api

@@ -6,8 +6,8 @@ from datetime import UTC, datetime
 
 import pytest
 
-from cilia.errors import BadConfig
-from cilia.pki.authority import make_authority
+from cilia.runtime.errors import BadConfig
+from cilia.runtime.pki.authority import make_authority
 from services.kubernetes.api import credentials
 from services.kubernetes.api.config import ApiConfig
 

@@ -6,13 +6,13 @@ from contextlib import closing
 import msgspec
 import pytest
 
-from cilia.concurrency.time_slice import run_sync
 from cilia.contracts.history import PolicyRevision, PolicyStep
 from cilia.contracts.keys import RecordSummary
 from cilia.contracts.tables import PolicyObject
-from cilia.kvstore import Txn, delete, put
-from cilia.replica.history import History, HistoryTooShort, record_change
-from cilia.replica.marks import Step, put_mark
+from cilia.runtime.concurrency.time_slice import run_sync
+from cilia.store.kvstore import Txn, delete, put
+from cilia.store.replica.history import History, HistoryTooShort, record_change
+from cilia.store.replica.marks import Step, put_mark
 from services.kubernetes.archive.copier import MAX_GAP_NS, Copier
 from services.kubernetes.archive.policies import read_documents
 from services.kubernetes.archive.volume import Volume

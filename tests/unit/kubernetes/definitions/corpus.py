@@ -11,14 +11,14 @@ from typing import Any, Final
 
 import yaml
 
-from cilia.balancing.parse import parse_objects
-from cilia.policy.errors import BadPolicy
-from cilia.policy.language.parse import parse_policies
-from cilia.policy.language.texts import read_documents
+from cilia.manifests.errors import BadPolicy
+from cilia.manifests.texts import read_documents
+from cilia.model.balancing.parse import parse_objects
+from cilia.model.policy.language.parse import parse_policies
 from services.kubernetes.definitions.resources import DEFINITIONS
-from tests.unit.policy.corpus import directory, load
-from tests.unit.policy.language.test_bad_input import BAD, UNENFORCED
-from tests.unit.policy.language.test_bad_values import MORE, SOUND
+from tests.unit.model.policy.corpus import directory, load
+from tests.unit.model.policy.language.test_bad_input import BAD, UNENFORCED
+from tests.unit.model.policy.language.test_bad_values import MORE, SOUND
 
 Json = Any
 

@@ -10,7 +10,7 @@ from ipaddress import ip_network
 
 from jsonschema import Draft4Validator, FormatChecker
 
-from cilia.policy.language.schemas.blocks import PRESERVE, RULES, Schema
+from cilia.manifests.schemas import PRESERVE, RULES, Schema
 from services.kubernetes.definitions.resources import DEFINITIONS, EDITION
 from tests.unit.kubernetes.definitions import corpus
 

@@ -9,8 +9,8 @@ from cryptography import x509
 from cryptography.x509.oid import ExtendedKeyUsageOID
 
 from cilia.contracts.principals import Principal, Role
-from cilia.net.tls import CERTIFICATE
-from cilia.pki.authority import CA_LIFETIME, LIFETIME, make_authority, read_certificate
+from cilia.runtime.net.tls import CERTIFICATE
+from cilia.runtime.pki.authority import CA_LIFETIME, LIFETIME, make_authority, read_certificate
 from services.kubernetes.enrolment.certificates import Files, Signer
 from services.kubernetes.enrolment.members import Member, nodes_by_principal
 from services.kubernetes.enrolment.requests import AUDIENCE, NODE_NAME, TokenReviewStatus, User, node_of

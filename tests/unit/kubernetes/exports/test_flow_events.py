@@ -78,7 +78,7 @@ async def test_node_can_report_denied_flows_only_for_its_own_pods() -> None:
 
 def test_kubernetes_events_for_denied_flows_from_5000_nodes_are_rate_limited(monkeypatch: pytest.MonkeyPatch) -> None:
     read = []
-    monkeypatch.setattr("cilia.relay.live.decode_batch", lambda payload: read.append(0) or decode_batch(payload))  # type: ignore[func-returns-value]
+    monkeypatch.setattr("cilia.flows.relay.live.decode_batch", lambda payload: read.append(0) or decode_batch(payload))  # type: ignore[func-returns-value]
     site = Site()
 
     @in_fake_time

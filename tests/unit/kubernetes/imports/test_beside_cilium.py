@@ -2,8 +2,8 @@
 
 from msgspec.json import encode
 
-from cilia.balancing.parse import parse_objects
 from cilia.contracts.service_objects import ServiceObject
+from cilia.model.balancing.parse import parse_objects
 from services.kubernetes.imports.services import read_service, request_text
 from services.loadbalancer.changes.plan import plan_objects
 from tests.unit.kubernetes.imports.manifests import balancer, pool, with_ingress

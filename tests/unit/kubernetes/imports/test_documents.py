@@ -6,14 +6,14 @@ from typing import Any
 import pytest
 from msgspec.json import encode
 
-from cilia.allocation.errors import ValueTaken
-from cilia.balancing.parse import parse_objects
 from cilia.contracts.service_objects import ListedBackend, ServiceObject, ServiceSpec, SliceSpec
 from cilia.contracts.service_parts import read_part
 from cilia.contracts.services import Affinity, BackendState, Balancing
-from cilia.policy.engine.service_index import ServiceIndex
-from cilia.policy.engine.service_peers import listed_prefixes
-from cilia.policy.language.parse import parse_policies
+from cilia.model.allocation.errors import ValueTaken
+from cilia.model.balancing.parse import parse_objects
+from cilia.model.policy.engine.service_index import ServiceIndex
+from cilia.model.policy.engine.service_peers import listed_prefixes
+from cilia.model.policy.language.parse import parse_policies
 from laboratory.kubernetes.fake_api.storage import Json
 from services.kubernetes.api.resources import IMPORTED
 from services.kubernetes.imports.objects import ImportedObject, read_generic_object

@@ -3,7 +3,6 @@
 import msgspec
 import pytest
 
-from cilia.allocation.records import Allocation
 from cilia.contracts.kinds import KINDS
 from cilia.contracts.node_addresses import address_keys, held_keys
 from cilia.contracts.permissions import in_etcd
@@ -12,6 +11,7 @@ from cilia.contracts.secrets import Secret
 from cilia.contracts.service_objects import ServiceObject, ServiceSpec
 from cilia.contracts.services import Service, ServiceType
 from cilia.contracts.tables import PolicyObject
+from cilia.model.allocation.records import Allocation
 from services.kubernetes.saved.choice import SavedKeys, Saving
 from services.loadbalancer.state.records import LoadBalancerKeys
 from services.policy.secrets.store import StoredSecret

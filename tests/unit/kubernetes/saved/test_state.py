@@ -17,11 +17,11 @@ from cilia.contracts.keys import Keys
 from cilia.contracts.policies import POLICY_DELETE, ChangeAction, DeletePolicies, PoliciesChanged, PolicyChange
 from cilia.contracts.saved_state import DAMAGED, Reached, problem_key, reached_key, request_key, unsaved_source
 from cilia.contracts.servers import SERVERS_CONFIG_MAP, SERVERS_FILE, Servers
-from cilia.errors import Unavailable
-from cilia.kvstore import Txn, put
-from cilia.replica import saving
-from cilia.replica.barrier import Barrier
-from cilia.replica.marks import Marks, Step, put_mark
+from cilia.runtime.errors import Unavailable
+from cilia.store.kvstore import Txn, put
+from cilia.store.replica import saving
+from cilia.store.replica.barrier import Barrier
+from cilia.store.replica.marks import Marks, Step, put_mark
 from laboratory.kubernetes.fake_api.server import Call, FakeApiServer
 from laboratory.wait import wait_until
 from services.kubernetes.api.client import Client, connect_api

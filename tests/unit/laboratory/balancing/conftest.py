@@ -6,8 +6,8 @@ from contextlib import closing
 
 import pytest
 
-from cilia.localcluster.machine import Machine
-from cilia.localcluster.namespaces import create_namespace, delete_namespace
+from cilia.cli.localcluster.machine import Machine
+from cilia.cli.localcluster.namespaces import create_namespace, delete_namespace
 from laboratory.balancing.backends import Backends
 
 

@@ -5,7 +5,7 @@ from contextlib import closing
 
 import pytest
 
-from cilia.localcluster.machine import Machine
+from cilia.cli.localcluster.machine import Machine
 from laboratory.balancing.backends import Backends
 from laboratory.balancing.clients import REFUSED, SILENT, Flow, Target, ask, outcome
 from laboratory.balancing.manifests import PROTOCOLS, TARGET_PORT

@@ -5,8 +5,8 @@ from operator import truediv
 
 import pytest
 
-from cilia.localcluster.layout import netns_path
-from cilia.localcluster.machine import Machine
+from cilia.cli.localcluster.layout import netns_path
+from cilia.cli.localcluster.machine import Machine
 from laboratory.balancing.backends import Backends
 from laboratory.balancing.clients import ClientPath, Target
 from laboratory.balancing.load import Load, repeating, under_load

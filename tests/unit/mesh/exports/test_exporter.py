@@ -7,8 +7,8 @@ import asyncio
 import pytest
 
 from cilia.contracts.identities import Numbering
-from cilia.errors import Unavailable
-from cilia.kvstore import Txn, put
+from cilia.runtime.errors import Unavailable
+from cilia.store.kvstore import Txn, put
 from tests.fakes.clock import in_fake_time, settle
 from tests.unit.mesh.home import WEB, encode, endpoint
 from tests.unit.mesh.replica import KEYS, exported, populated, pulse, replica

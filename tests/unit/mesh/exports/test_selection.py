@@ -9,11 +9,11 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from cilia.concurrency.time_slice import run_sync
 from cilia.contracts.identities import PREFIX_SCOPE, Numbering, Reserved
 from cilia.contracts.ids import Identity, Revision
 from cilia.contracts.mesh_service import Counts
 from cilia.contracts.tables import Endpoint, Node
+from cilia.runtime.concurrency.time_slice import run_sync
 from services.mesh.cache import MeshCache
 from services.mesh.config import Config
 from tests.unit.mesh.home import DB, WEB, encode, endpoint, home, labels, node

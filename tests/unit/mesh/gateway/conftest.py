@@ -10,14 +10,14 @@ from pathlib import Path
 
 import pytest
 
-from cilia.concurrency.cancellation import cancel_all
+from cilia.cli.localcluster.credentials import make_credentials
 from cilia.contracts.keys import Keys
 from cilia.contracts.principals import MESH_HOST
-from cilia.kvstore import Etcd, EtcdConfig, connect_kvstore
-from cilia.kvstore.users import enforce_permissions
-from cilia.localcluster.credentials import make_credentials
-from cilia.net.tls import CA_FILE, CERTIFICATE, KEY
-from cilia.pki.directory import PkiDirectory
+from cilia.runtime.concurrency.cancellation import cancel_all
+from cilia.runtime.net.tls import CA_FILE, CERTIFICATE, KEY
+from cilia.runtime.pki.directory import PkiDirectory
+from cilia.store.kvstore import Etcd, EtcdConfig, connect_kvstore
+from cilia.store.kvstore.users import enforce_permissions
 from laboratory.programs.secured import as_client_of_etcd, start_secure_etcd
 from laboratory.programs.servers import Server, free_port
 from services.mesh.config import Config
@@ -65,7 +65,7 @@ def servers(tmp_path_factory: pytest.TempPathFactory) -> Iterator[tuple[PkiDirec
 
 @pytest.fixture
 async def east(servers: tuple[PkiDirectory, Server], monkeypatch: pytest.MonkeyPatch) -> AsyncIterator[East]:
-    monkeypatch.setattr("cilia.pki.revoked.RELOAD_SECONDS", 0.0)
+    monkeypatch.setattr("cilia.runtime.pki.revoked.RELOAD_SECONDS", 0.0)
     (pki, server), address, remotes, ready = servers, f"127.0.0.1:{free_port()}", set[str](), asyncio.Event()
     ready.set()
     config = Config(cluster="east", listen=address, etcd=as_client_of_etcd(server, pki, "mesh"))

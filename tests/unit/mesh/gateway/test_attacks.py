@@ -13,14 +13,14 @@ from msgspec.structs import replace
 
 from cilia.bus import BusConfig, connect_bus
 from cilia.contracts.principals import MESH_HOST, read_principal
-from cilia.errors import Failure, Unavailable
-from cilia.hubble.connections import MAX_PER_CLIENT
-from cilia.kvstore import EtcdConfig, NotAuthorised, connect_kvstore
-from cilia.kvstore.client import MAX_PAGE
-from cilia.kvstore.operations import prefix_end
-from cilia.kvstore.schema import message
-from cilia.net.tls import Credentials
-from cilia.pki.authority import LIFETIME
+from cilia.flows.hubble.connections import MAX_PER_CLIENT
+from cilia.runtime.errors import Failure, Unavailable
+from cilia.runtime.net.tls import Credentials
+from cilia.runtime.pki.authority import LIFETIME
+from cilia.store.kvstore import EtcdConfig, NotAuthorised, connect_kvstore
+from cilia.store.kvstore.client import MAX_PAGE
+from cilia.store.kvstore.operations import prefix_end
+from cilia.store.kvstore.schema import message
 from laboratory.programs.secured import start_secure_nats
 from services.mesh.gateway.peers import PeerAuthorizer
 from services.mesh.gateway.requests import Denied, confine_range

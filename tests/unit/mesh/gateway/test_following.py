@@ -9,9 +9,9 @@ from pathlib import Path
 import pytest
 
 from cilia.bus import BusConfig
-from cilia.errors import BadConfig
-from cilia.kvstore import Compacted, EtcdConfig, connect_kvstore
-from cilia.kvstore.watch import Batch
+from cilia.runtime.errors import BadConfig
+from cilia.store.kvstore import Compacted, EtcdConfig, connect_kvstore
+from cilia.store.kvstore.watch import Batch
 from services.mesh.config import Config
 from services.mesh.gateway.subsystem import advertised_endpoints, run_gateway
 from tests.unit.mesh.gateway.conftest import EXPORT, SECRET, East

@@ -12,14 +12,14 @@ import msgspec
 from cilia.contracts.keys import ExportKeys, Keys
 from cilia.contracts.mesh import Membership, Pulse, Reach, Remote
 from cilia.contracts.mesh_service import RemoteReport
-from cilia.diagnostics.metrics import Metrics
-from cilia.errors import Unavailable
-from cilia.kvstore import Batch, Etcd, KvstoreRefused, Record, Txn, delete, put
-from cilia.kvstore.watch import IDLE_SECONDS, MAX_PROBES
-from cilia.replica.informer import apply_events
-from cilia.replica.leadership import leader_fence
-from cilia.replica.mirror import Mirror
-from cilia.replica.unreadable import Unreadable
+from cilia.runtime.diagnostics.metrics import Metrics
+from cilia.runtime.errors import Unavailable
+from cilia.store.kvstore import Batch, Etcd, KvstoreRefused, Record, Txn, delete, put
+from cilia.store.kvstore.watch import IDLE_SECONDS, MAX_PROBES
+from cilia.store.replica.informer import apply_events
+from cilia.store.replica.leadership import leader_fence
+from cilia.store.replica.mirror import Mirror
+from cilia.store.replica.unreadable import Unreadable
 from services.mesh.cache import MeshCache
 from services.mesh.config import Config
 from services.mesh.imports.dial import Dial, Dialler

@@ -14,7 +14,7 @@ from cilia.contracts.identities import Numbering
 from cilia.contracts.labels import CLUSTER
 from cilia.contracts.mesh import SharedBackend
 from cilia.contracts.tables import Endpoint, Node, WireguardKey
-from cilia.net.spans import Span
+from cilia.runtime.net.spans import Span
 from services.mesh.imports.bounds import ImportBounds
 from services.mesh.imports.networks import Networks, parse_canonical_ip
 from services.mesh.imports.rows import Candidate, Refusal, as_exported, read_row, unknown_pod_identity

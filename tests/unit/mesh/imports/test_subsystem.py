@@ -9,9 +9,9 @@ import pytest
 from cilia.contracts.identities import Numbering
 from cilia.contracts.mesh import Reach, Remote
 from cilia.contracts.mesh_service import Counts, PeerCredentials
-from cilia.errors import BadInput, Unavailable
-from cilia.kvstore import Txn, TxnResult, put
-from cilia.pki.authority import expiry, make_authority
+from cilia.runtime.errors import BadInput, Unavailable
+from cilia.runtime.pki.authority import expiry, make_authority
+from cilia.store.kvstore import Txn, TxnResult, put
 from services.mesh.imports.dial import Dialler
 from services.mesh.imports.importer import MAX_CONCURRENT_LISTS
 from tests.fakes.clock import in_fake_time, now

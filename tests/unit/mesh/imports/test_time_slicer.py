@@ -2,7 +2,7 @@
 
 import asyncio
 
-from cilia.concurrency.time_slice import Steps
+from cilia.runtime.concurrency.time_slice import Steps
 from services.mesh.imports.time_slicer import SLICE_SECONDS, TimeSlicer
 from tests.fakes.clock import in_fake_time
 

@@ -12,11 +12,11 @@ from tools.tree import Source
     [
         ("services/agent/monitoring/flows/events.py", Area.AGENT),
         ("services/policy/store.py", Area.POLICY),
-        ("cilia/policy/engine/rules.py", Area.POLICY),
+        ("cilia/model/policy/engine/rules.py", Area.POLICY),
         ("services/ipam/pools.py", Area.SERVICES),
-        ("cilia/commands/cli.py", Area.COMMANDS),
+        ("cilia/cli/commands/cli.py", Area.COMMANDS),
         ("cilia/contracts/ids.py", Area.COMMANDS),
-        ("cilia/datapath/maps.py", Area.DATAPATH),
+        ("cilia/kernel/datapath/maps.py", Area.DATAPATH),
         ("bpf/lib/nat.h", Area.DATAPATH),
         ("cilia/bus.py", Area.LIBRARY),
         ("tools/build.py", Area.TOOLS),
@@ -30,13 +30,13 @@ def test_code_metrics_group_source_file_under_most_specific_directory(path: str,
 @pytest.mark.parametrize(
     ("path", "area"),
     [
-        ("tests/unit/agent/security/policy/test_plan.py", Area.AGENT),
+        ("tests/unit/agent/core/policy/test_plan.py", Area.AGENT),
         ("tests/unit/policy/test_engine.py", Area.POLICY),
         ("tests/unit/recorder/test_store.py", Area.SERVICES),
         ("tests/bpf/fuzz/model.py", Area.DATAPATH),
         ("tests/cluster/agent/test_agent.py", Area.AGENT),
         ("tests/cluster/test_faults.py", Area.WHOLE),
-        ("tests/unit/reconcile/full.txt", Area.LIBRARY),
+        ("tests/unit/agent/base/reconcile/full.txt", Area.LIBRARY),
         ("tests/unit/notes.txt", Area.WHOLE),
     ],
 )
@@ -45,7 +45,7 @@ def test_code_metrics_attribute_test_file_to_source_by_its_directory(path: str, 
 
 
 def test_code_metrics_attribute_test_file_by_imports_if_no_directory_matches() -> None:
-    text = "from cilia.bus import Bus\nfrom cilia.policy.engine import rules\nfrom cilia.policy.errors import Bad\n"
+    text = "from cilia.bus import Bus\nfrom cilia.model.policy.engine import rules\nfrom cilia.manifests.errors import Bad\n"
     assert area_of_test(python(text, "tests/property/test_a.py")) is Area.POLICY
 
 

@@ -67,7 +67,7 @@ def test_arm64_vm_rootfs_is_rebuilt_after_failed_wheel_install(
 
 
 def test_arm64_vm_gets_arm64_programs_and_no_host_binaries(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    native = [tmp_path / PLUGIN, tmp_path / "cilia/datapath/_libbpf.abi3.so"]
+    native = [tmp_path / PLUGIN, tmp_path / "cilia/kernel/datapath/_libbpf.abi3.so"]
     for path in native:
         path.parent.mkdir(parents=True)
         path.touch()

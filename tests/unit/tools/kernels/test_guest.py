@@ -79,7 +79,7 @@ def test_kernel_test_vm_step_stderr_is_reported(results: Path) -> None:
 def test_bpf_attach_method_depends_on_kernel_support(
     monkeypatch: pytest.MonkeyPatch, missing: tuple[str, ...], means: str
 ) -> None:
-    monkeypatch.setattr("cilia.datapath.features.missing_features", lambda: missing)
+    monkeypatch.setattr("cilia.kernel.datapath.features.missing_features", lambda: missing)
     assert guest.attachment() == means
 
 

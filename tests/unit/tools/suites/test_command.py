@@ -6,7 +6,7 @@ from dataclasses import replace
 
 import pytest
 
-from cilia.localcluster.procfs import start_time
+from cilia.cli.localcluster.procfs import start_time
 from laboratory.wait import block_until
 from tools.suites import __main__ as command
 from tools.suites.catalog import InCi, Suite

@@ -3,7 +3,7 @@
 import os
 import subprocess
 
-from cilia.localcluster.procfs import start_time
+from cilia.cli.localcluster.procfs import start_time
 from laboratory.ownership import RECORD_VARIABLE, record_as_owned
 from laboratory.wait import block_until
 from tools.suites.isolation import isolate

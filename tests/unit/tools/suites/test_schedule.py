@@ -10,11 +10,11 @@ from tools.suites.schedule import CI_MINUTES, LATEST_COMMITS, plan_run
 FEATURES = {
     "services/proxy/resources/chains.py": "http",
     "bpf/lib/pipeline/encryption.h": "encryption",
-    "services/agent/lb/bgp/subsystem.py": "bgp",
+    "services/agent/features/bgp/subsystem.py": "bgp",
     "bpf/lib/dns/name_lookup.h": "dns",
     "services/mesh/config.py": "mesh",
-    "cilia/docker/desired.py": "compose",
-    "cilia/files/formats.py": "upgrade",
+    "services/docker/desired.py": "compose",
+    "cilia/runtime/files/formats.py": "upgrade",
     "deploy/helm/cilia/values.yaml": "kubernetes-api",
 }
 OLD = LATEST_COMMITS + 1

@@ -6,11 +6,11 @@ from pathlib import Path
 
 from cilia.abi import maps
 from cilia.contracts.ids import NodeName
-from cilia.diagnostics.metrics import Metrics
-from cilia.process.lifecycle import supervise
+from cilia.runtime.diagnostics.metrics import Metrics
+from cilia.runtime.process.lifecycle import supervise
 from laboratory.simulation.kernel.node import MemoryNode
 from services.agent.__main__ import open_subsystems
-from services.agent.config import Config
+from services.agent.base.config import Config
 from tests.fakes.bus import Broker
 from tests.fakes.clock import in_fake_time
 

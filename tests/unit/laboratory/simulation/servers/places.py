@@ -8,7 +8,7 @@ from pathlib import Path
 from typing import TypeVar
 
 from cilia.bus import BusConfig
-from cilia.kvstore import EtcdConfig
+from cilia.store.kvstore import EtcdConfig
 from laboratory.programs.servers import start_etcd, start_nats
 from laboratory.simulation.cluster import ETCD, NATS, Cluster
 

@@ -9,10 +9,10 @@ from typing import Any
 import pytest
 
 from cilia.bus import BusConfig
-from cilia.errors import Failure
-from cilia.kvstore import EtcdConfig, LeaseNotFound, connect_kvstore
-from cilia.kvstore.channel import Channel
-from cilia.kvstore.schema import message
+from cilia.runtime.errors import Failure
+from cilia.store.kvstore import EtcdConfig, LeaseNotFound, connect_kvstore
+from cilia.store.kvstore.channel import Channel
+from cilia.store.kvstore.schema import message
 from laboratory.simulation.servers import store
 from tests.unit.laboratory.simulation.servers.places import servers, told_by_doubles, told_by_servers
 

@@ -13,8 +13,8 @@ import pytest
 
 from cilia.bus import BusConfig, connect_bus
 from cilia.contracts.messages import Empty
-from cilia.errors import Unavailable
-from cilia.kvstore import EtcdConfig
+from cilia.runtime.errors import Unavailable
+from cilia.store.kvstore import EtcdConfig
 from laboratory.simulation.servers.nats import matches
 from tests.unit.laboratory.simulation.servers.places import servers, told_by_doubles, told_by_servers
 

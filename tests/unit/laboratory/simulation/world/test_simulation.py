@@ -13,7 +13,7 @@ from cilia.contracts.realisation import Realised, WaitRealised
 from laboratory.simulation.machine.loop import START_SECONDS
 from laboratory.simulation.world.history import parse
 from laboratory.simulation.world.simulation import BEGIN_SECONDS, simulate
-from services.agent.security.policy.reconciler import PolicyReconciler
+from services.agent.core.policy.reconciler import PolicyReconciler
 from services.policy.realisation.waiter import RevisionWaiter
 
 HISTORY = """

@@ -1,0 +1,1 @@
+"""The command line, and the local clusters that it runs."""

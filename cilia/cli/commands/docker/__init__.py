@@ -1,0 +1,76 @@
+"""``cilia docker``: the Docker network driver (docs/getting-started/docker.md)."""
+
+import argparse
+import socket
+from pathlib import Path
+
+from cilia.cli.commands.arguments import Parsers, add_group, command
+from cilia.cli.commands.docker.ports import add_ports
+from cilia.cli.commands.output import disable_slow_hints
+from cilia.cli.commands.session import from_environment, with_session
+from cilia.cli.localcluster.discovery import require_root
+from cilia.client.session import Session
+from cilia.contracts.ids import NodeName
+from cilia.contracts.names import LABEL_IN_WORDS, is_label
+from cilia.contracts.principals import Role
+from cilia.runtime.errors import BadInput
+from cilia.runtime.net.identify import identify
+
+
+def add_parser(commands: Parsers) -> None:
+    """Add the command."""
+    summary = "serve the Docker network driver 'cilia' and the containers' published ports"
+    example = "  cilia --nats nats://10.0.0.1:4222 docker serve --nodes node1\n"
+    group = add_group(commands, "docker")
+    add_ports(group)
+    parser = command(group, "serve", run, summary, example)
+    parser.add_argument(
+        "--nodes",
+        type=_parse_nodes,
+        default=socket.gethostname().partition(".")[0].lower(),
+        metavar="NAMES",
+        help="nodes on this machine, comma-separated; containers use the first by default (default: the host name)",
+    )
+    parser.add_argument(
+        "--socket",
+        type=Path,
+        default="/run/docker/plugins/cilia.sock",
+        metavar="PATH",
+        help="plugin socket; Docker names the driver after it (default %(default)s)",
+    )
+    parser.add_argument(
+        "--unfiltered-ports",
+        action="store_true",
+        help="publish ports to remote clients even if the Docker host is itself the Cilia node; "
+        "those clients then bypass ingress policy",
+    )
+    parser.set_defaults(connect_seconds=86_400.0)  # it may start before the bus
+
+
+def _parse_nodes(text: str) -> list[NodeName]:
+    for name in text.split(","):
+        if not is_label(name):
+            raise argparse.ArgumentTypeError(f"{name!r}: a node name must be {LABEL_IN_WORDS}")
+    return [NodeName(name) for name in text.split(",")]
+
+
+def run(arguments: argparse.Namespace) -> int:
+    """Serve until the process is stopped."""
+    if not arguments.nats:
+        raise BadInput("docker serve", "specify the URL of the NATS server with --nats or $CILIA_NATS_URLS")
+    if credentials := arguments.tls or from_environment(arguments, "CILIA_TLS"):
+        holder = identify(Path(credentials))
+        if holder.role is Role.DOCKER and holder.name and set(arguments.nodes) != {holder.name}:
+            reason = (
+                f"the certificate {holder} is valid only for {holder.name}; the certificate 'docker' is for all nodes"
+            )
+            raise BadInput(f"--nodes {','.join(arguments.nodes)}", reason)
+    require_root("the Docker network driver")
+    return with_session(_serve)(arguments)
+
+
+async def _serve(arguments: argparse.Namespace, session: Session) -> None:
+    from services.docker.server import serve  # needs the full package
+
+    disable_slow_hints()
+    await serve(session, arguments.nodes, arguments.socket, unfiltered_ports=arguments.unfiltered_ports)

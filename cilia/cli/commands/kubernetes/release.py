@@ -1,0 +1,170 @@
+"""Shared code of ``cilia install`` and ``cilia upgrade``: their options, and running Helm."""
+
+import argparse
+import json
+import re
+from collections.abc import Mapping
+from pathlib import Path
+from typing import Any, Final
+
+import yaml
+
+import cilia
+from cilia.cli.commands.arguments import add_repeatable, add_seconds
+from cilia.cli.commands.grammar import DRY_RUNS
+from cilia.cli.commands.kubernetes.objects import EndpointSlice, Items, Service, ServiceCidr, api_servers
+from cilia.cli.commands.kubernetes.programs import Deadline, ProgramFailed, Programs
+from cilia.cli.commands.kubernetes.rollout import is_awaited, is_control_plane, wait_for_rollout
+from cilia.cli.commands.kubernetes.workloads import find_workloads
+from cilia.cli.commands.output import inform, warn
+from cilia.runtime.errors import Failure
+
+RELEASE: Final = "cilia"
+POLICY_KIND: Final = "crd/ciliumclusterwidenetworkpolicies.cilium.io"
+POLICY: Final = "ciliumclusterwidenetworkpolicies.cilium.io/cilia-control-plane"
+DNS_DAEMONSET: Final = "daemonset/cilia-dns"
+CRD_WAIT_OPTION: Final = "--for=jsonpath={.status.acceptedNames.kind}=CiliumClusterwideNetworkPolicy"
+"""Waits until the CRD has conditions. Before that, ``kubectl wait --for=condition`` fails."""
+
+Values = Mapping[str, Any]
+
+
+class NotInstalled(Failure):
+    """The cluster does not have Cilia's Helm release."""
+
+    def __init__(self, namespace: str) -> None:
+        super().__init__(f"Cilia is not installed in namespace {namespace}; run 'cilia install'")
+
+
+def chart() -> str:
+    """Return the chart's directory: inside the package in a wheel, under deploy/ in a checkout."""
+    package = Path(cilia.__file__).parent
+    return str(package / "chart" if (package / "chart").exists() else package.parent / "deploy/helm/cilia")
+
+
+def add_options(parser: argparse.ArgumentParser) -> None:
+    """Add the options that ``install`` and ``upgrade`` share."""
+    add_repeatable(parser, "--set", metavar="KEY=VALUE", help="set a Helm value; repeatable")
+    add_repeatable(
+        parser,
+        "--set-json",
+        metavar="KEY=JSON",
+        help="set a Helm value that has commas, braces or backslashes, which are syntax in --set; repeatable",
+    )
+    add_repeatable(parser, "-f", "--values", metavar="FILE", help="file of Helm values; repeatable")
+    parser.add_argument("--dry-run", choices=DRY_RUNS, default="none", help="print the manifests without applying them")
+    parser.add_argument("--wait", action="store_true", help="also wait until the agents on all nodes are ready")
+    add_seconds(parser, "--timeout", 600.0, "total time to wait (default %(default)s)")
+
+
+def installed_values(programs: Programs) -> Values | None:
+    """Return the values that the release was given; None if there is no release."""
+    try:
+        return json.loads(programs.helm("get", "values", RELEASE, "--output=json")) or {}
+    except ProgramFailed as error:
+        if "release: not found" in error.words:
+            return None
+        raise
+
+
+def find_api_servers(programs: Programs) -> list[str]:
+    """Return the URLs of the API servers."""
+    selector = "--selector=kubernetes.io/service-name=kubernetes"
+    slices = programs.get(Items[EndpointSlice], "endpointslices", "--namespace=default", selector).items
+    return api_servers(programs.get(Service, "service", "kubernetes", "--namespace=default"), slices)
+
+
+def find_service_networks(programs: Programs) -> list[str]:
+    """Return the ClusterIP networks, or an empty list if Kubernetes has no ServiceCIDR resource."""
+    try:
+        return sorted(
+            {cidr for each in programs.get(Items[ServiceCidr], "servicecidrs").items for cidr in each.spec.cidrs}
+        )
+    except ProgramFailed as error:
+        if "doesn't have a resource type" in error.words:
+            return []
+        raise
+
+
+def put_release(programs: Programs, values: Values, *options: str) -> str:
+    """Install or upgrade the release; values in ``options`` win over ``values``."""
+    return programs.helm("upgrade", "--install", RELEASE, chart(), "--values=-", *options, text=_encode_values(values))
+
+
+def preview_release(programs: Programs, values: Values, *options: str) -> tuple[Values, dict[str, Any]]:
+    """Return the values that the release would have, and its objects by ``kind/name``."""
+    release = json.loads(put_release(programs, values, *options, "--dry-run=client", "--output=json"))
+    objects = filter(None, yaml.safe_load_all(release["manifest"]))
+    return release.get("config") or {}, {f"{each['kind'].lower()}/{each['metadata']['name']}": each for each in objects}
+
+
+def _encode_values(values: Values) -> str:
+    """Return JSON that is also YAML, which has no surrogate pairs and no raw control characters."""
+    text = json.dumps(values, ensure_ascii=False)
+    return re.sub(r"[\x7f-\uffff]", lambda found: f"\\u{ord(found[0]):04x}", text)
+
+
+def _values_option(file: str) -> str:
+    """Return Helm's option for one file. Helm reads the option's value as a line of CSV."""
+    escaped = file.replace('"', '""')
+    return f'--values="{escaped}"' if re.search(r'[,"\n]', file) else f"--values={file}"
+
+
+def value_options(arguments: argparse.Namespace) -> list[str]:
+    """Return Helm's options for the values on the command line."""
+    return [
+        *map(_values_option, arguments.values),
+        *(f"--set-json={pair}" for pair in arguments.set_json),
+        *(f"--set={pair}" for pair in arguments.set),
+    ]
+
+
+def keep_during_move(programs: Programs, objects: Values) -> None:
+    """Stop Helm from deleting objects before their successors of automatic placement run.
+
+    Args:
+        objects: The release's objects after the move.
+    """
+    for name in (POLICY, DNS_DAEMONSET) if "daemonset/cilia-proxy" in objects else (POLICY,):
+        if programs.kubectl("get", name, "--ignore-not-found", "--output=name"):
+            programs.kubectl("annotate", "--overwrite", name, "helm.sh/resource-policy=keep")
+
+
+def _remove_replaced_dns(programs: Programs) -> None:
+    """Delete the DaemonSet that a move has kept, once Envoy's pods run the DNS proxy."""
+    if {"server", "proxy", "dns"} <= {each.component for each in find_workloads(programs) if not each.awaits_deletion}:
+        programs.kubectl("delete", DNS_DAEMONSET)
+
+
+def roll_out(programs: Programs, values: Values, arguments: argparse.Namespace) -> None:
+    """Install or upgrade the release, and wait until the control plane runs and has its policy."""
+    options = value_options(arguments)
+    if arguments.dry_run != "none":
+        print(put_release(programs, values, *options, f"--dry-run={arguments.dry_run}", "--hide-notes"), end="")
+        return
+    deadline = Deadline(arguments.timeout)
+
+    def wait(*words: str) -> None:
+        programs.kubectl(*words, deadline.option())
+
+    put_release(programs, values, *options)
+    inform(f"waiting for the control plane; 'kubectl -n {programs.namespace} get pods' shows the progress")
+    wait_for_rollout(programs, is_control_plane, deadline)
+    wait("wait", "--for=create", POLICY_KIND)
+    wait("wait", CRD_WAIT_OPTION, POLICY_KIND)
+    wait("wait", "--for=condition=Established", POLICY_KIND)
+    if not programs.kubectl("get", POLICY, "--ignore-not-found", "--output=name"):
+        installed = installed_values(programs) or {}
+        if installed.get("controlPlane"):
+            put_release(programs, installed)  # the chart adds the policy, which an older image does not create
+        elif installed.get("networkPolicy", True):
+            wait("wait", "--for=create", POLICY)
+    if arguments.wait:
+        inform("waiting for the agents")
+        wait_for_rollout(programs, is_awaited, deadline)
+        _remove_replaced_dns(programs)
+    for each in find_workloads(programs):
+        if each.awaits_deletion:
+            warn(f"{each.metadata.name} has the update strategy OnDelete: delete its old pods to update them")
+    context = f":{programs.context}" if programs.context else ""
+    inform(f"done; check it with 'cilia --cluster k8s{context} status'")

@@ -1,0 +1,98 @@
+"""``cilia mesh check``: finds mesh problems by comparing the state of all reachable clusters."""
+
+import argparse
+import asyncio
+import time
+from collections.abc import Container, Sequence
+from typing import NamedTuple
+
+from cilia.cli.commands.arguments import Parsers, add_output, command
+from cilia.cli.commands.contexts import NoContext, open_cluster
+from cilia.cli.commands.mesh.encryption import compare_encryption, is_enabled
+from cilia.cli.commands.mesh.findings import compare_clusters, compare_services
+from cilia.cli.commands.mesh.probes import find_path_problems
+from cilia.cli.commands.session import with_session
+from cilia.cli.commands.sharing.causes import ClusterView
+from cilia.cli.commands.sharing.queries import read_sharing
+from cilia.cli.localcluster.discovery import cluster_names
+from cilia.client.encryption import find_status
+from cilia.client.mesh import active_remotes, fetch_report
+from cilia.client.session import Session
+from cilia.client.status.mesh import check_cluster
+from cilia.client.status.report import Check, Level
+from cilia.contracts.encryption import EncryptionStatus
+from cilia.contracts.mesh_service import MeshReport
+from cilia.runtime.errors import Failure
+
+
+class _ClusterReply(NamedTuple):
+    """A cluster's mesh report, and its Services or the reason why they are unknown."""
+
+    report: MeshReport
+    view: ClusterView | Check
+    encryption: EncryptionStatus | None
+
+
+def add_subcommands(subcommands: Parsers) -> None:
+    """Add the subcommand."""
+    examples = "  cilia mesh check\n  cilia mesh check north\n\nexit code: 1 if anything is not OK\n"
+    parser = command(subcommands, "check", with_session(check), "diagnose mesh problems and suggest fixes", examples)
+    parser.add_argument(
+        "others",
+        nargs="*",
+        default=[],
+        metavar="CLUSTER",
+        help="also check these clusters, which are not connected yet",
+    )
+    add_output(parser, list[Check])
+
+
+async def check(arguments: argparse.Namespace, session: Session) -> int:
+    """Print the findings, the worst first."""
+    ours, now_ns = await _read_cluster(session), time.time_ns()
+    names, local = dict.fromkeys((*active_remotes(ours.report), *arguments.others)), cluster_names()
+    responses = await asyncio.gather(*(_query_cluster(name, arguments.others) for name in names if name not in local))
+    responses += [await _query_cluster(name, ()) for name in names if name in local]  # serially: each enters a netns
+    reached = {each.report.membership.name: each for each in (ours, *responses) if isinstance(each, _ClusterReply)}
+    reports = {name: each.report for name, each in reached.items()}
+    checks = [found for report in reports.values() for found in check_cluster(report, now_ns)]
+    checks += [*compare_clusters(reports), *(each for each in responses if isinstance(each, Check))]
+    checks += (each.view for each in reached.values() if isinstance(each.view, Check))
+    checks += compare_services({name: view for name, (_, view, _) in reached.items() if isinstance(view, ClusterView)})
+    checks += compare_encryption({name: is_enabled(each.encryption) for name, each in reached.items()})
+    if ours.encryption:  # ipam also knows about the remote clusters that the user cannot reach
+        checks += (Check(session.cluster, Level.WARNING, text) for text in ours.encryption.warnings)
+    checks += await _check_pod_paths(session, active_remotes(ours.report))
+    checks.sort(key=lambda each: -list(Level).index(each.level))
+    rows = ((each.part, each.level.upper(), each.detail) for each in checks)
+    columns = ("part", "state", "detail")
+    arguments.output.listing(checks, columns, rows, empty="no remote cluster; 'cilia mesh connect' adds one")
+    return int(any(each.level is not Level.OK for each in checks))
+
+
+async def _check_pod_paths(session: Session, remotes: Sequence[str]) -> list[Check]:
+    problems = await find_path_problems(session, remotes)
+    return [Check(f"{session.cluster} -> {name}", Level.ERROR, text) for name, text in problems.items()]
+
+
+async def _read_cluster(session: Session) -> _ClusterReply:
+    report, encryption = await fetch_report(session), await find_status(session)
+    try:
+        if (services := await read_sharing(session)) is not None:
+            return _ClusterReply(report, ClusterView(services, report), encryption)
+        reason = "the loadbalancer component is too old"
+    except Failure as failure:
+        reason = str(failure)
+    return _ClusterReply(report, Check(session.cluster, Level.OK, f"Services not checked: {reason}"), encryption)
+
+
+async def _query_cluster(name: str, named: Container[str]) -> _ClusterReply | Check:
+    try:
+        async with open_cluster(name) as other:
+            return await _read_cluster(other)
+    except NoContext:
+        if name in named:
+            raise
+        return Check(name, Level.OK, "not checked: no context is configured for this cluster in $CILIA_CONTEXTS")
+    except Failure as failure:
+        return Check(name, Level.ERROR, f"not checked: {failure}")

@@ -1,0 +1,138 @@
+"""``cilia migrate check``: reports what changes when Cilia replaces Cilium."""
+
+import argparse
+from collections import Counter
+from collections.abc import Sequence
+from pathlib import Path
+from typing import Final
+
+from cilia.cli.commands.arguments import Parsers, add_output, add_repeatable, command, parse_pair
+from cilia.cli.commands.kubernetes.choice import cluster_named
+from cilia.cli.commands.kubernetes.programs import programs_for
+from cilia.cli.commands.migrate import cluster
+from cilia.cli.commands.migrate.disk import LocalDisk
+from cilia.cli.commands.migrate.files import check_hidden, is_program, read_text, read_texts
+from cilia.cli.commands.migrate.values_files import write_values
+from cilia.cli.commands.network.node_check import parse_network
+from cilia.cli.commands.output import hint_if_slow, inform, say, warn
+from cilia.contracts.migration import MigrationFinding, MigrationReport, Support
+from cilia.manifests.texts import read_documents
+from cilia.migration.fields import text_at
+from cilia.migration.gitops.clusters import Survey
+from cilia.migration.gitops.repository import Repository, join
+from cilia.migration.report import build_report
+from cilia.migration.values.given import Installation
+from cilia.migration.variables import Variables
+from cilia.runtime.errors import BadInput
+
+_EXAMPLES: Final = """\
+  cilia migrate check
+  cilia migrate check -f examples/migration/flux-bgp --write-values cilia.yaml
+
+exit codes: 0 everything works, 1 something is unsupported or unknown, 2 invalid input
+"""
+_HEADINGS: Final = {
+    Support.UNSUPPORTED: "Unsupported",
+    Support.UNKNOWN: "Unknown",
+    Support.DIFFERENT: "Works differently",
+    Support.UNCHANGED: "Works unchanged",
+}
+
+
+def add_subcommand(subcommands: Parsers) -> None:
+    """Add the subcommand."""
+    parser = command(
+        subcommands, "check", check, "report how Cilium's objects and Helm values would work in Cilia", _EXAMPLES
+    )
+    summary = "check this file or directory (- for standard input) instead of the cluster; repeatable"
+    add_repeatable(parser, "-f", "--filename", type=str, metavar="PATH", help=summary)
+    summary = "file with Cilium's Helm values (default: those found in the cluster or in the -f files); repeatable"
+    add_repeatable(parser, "--values", type=str, metavar="FILE", help=summary)
+    summary = "value to substitute for ${NAME} in the files; repeatable"
+    add_repeatable(parser, "--var", type=parse_pair, metavar="NAME=VALUE", help=summary)
+    summary = "pod CIDR (default: the one in Cilium's Helm values); repeatable"
+    add_repeatable(parser, "--pod-network", type=parse_network, metavar="CIDR", help=summary)
+    summary = "write Cilia's Helm values to a new file, or one file for each cluster to an existing directory"
+    parser.add_argument("--write-values", type=Path, metavar="FILE", help=summary)
+    parser.add_argument(
+        "--strict", action="store_true", help="also exit with code 1 if an object or value works differently in Cilia"
+    )
+    add_output(parser, MigrationReport)
+
+
+def check(arguments: argparse.Namespace) -> int:
+    """Print the report, and write the values."""
+    with hint_if_slow("reading the objects"):
+        report = _check_files(arguments) if arguments.filename or arguments.values else _check_cluster(arguments)
+    if arguments.output.is_data:
+        arguments.output.data(report)
+    else:
+        _print_report(report, shows_all=arguments.output.form == "wide")
+    if arguments.write_values:
+        write_values(report, arguments.write_values)
+    elif not report.values:
+        warn("found no configuration of Cilium, so only objects were checked; pass its Helm values with --values")
+    passing = (Support.UNCHANGED,) if arguments.strict else (Support.UNCHANGED, Support.DIFFERENT)
+    return int(any(each.support not in passing for each in report.findings))
+
+
+def _check_cluster(arguments: argparse.Namespace) -> MigrationReport:
+    if arguments.var:
+        raise BadInput("--var", "applies only to files; pass -f or --values")
+    clusters = cluster.read_clusters(programs_for(cluster_named(arguments)))
+    return build_report(clusters, pod_networks=arguments.pod_network)
+
+
+def _check_files(arguments: argparse.Namespace) -> MigrationReport:
+    texts, unread = read_texts(arguments.filename)
+    repository = Repository(LocalDisk(arguments.filename), texts)
+    named = [join("", each) for each in arguments.filename]
+    manifests = [path for path in texts if path in named or not is_program(path)]
+    survey = Survey(repository, manifests, dict(arguments.var))
+    for path in named:
+        if path in manifests:
+            repository.parse(path, survey.variables)  # a file that the user has named must be valid
+    found = survey.find_clusters(_read_values(arguments.values, survey.variables) if arguments.values else None)
+    unread += check_hidden(named, {*repository.texts, *(join("", each) for each in arguments.values)})
+    clusters = (each._replace(unread=(*unread, *each.unread)) for each in found)
+    report = build_report(clusters, pod_networks=arguments.pod_network)
+    if not report.findings:
+        raise BadInput(
+            ", ".join(arguments.filename), "found no Cilium objects or configuration; pass Helm values with --values"
+        )
+    return report
+
+
+def _read_values(paths: list[str], variables: Variables) -> Installation:
+    found = Installation(paths[0])
+    for path in paths:
+        for at in read_documents(variables.substitute(read_text(path)), path):
+            if kind := text_at(at.mapping().at, "kind"):
+                raise BadInput(f"--values {path}", f"the file contains a {kind}, not Helm values; pass it with -f")
+            found.add_layer(at)
+    return found
+
+
+def _print_report(report: MigrationReport, *, shows_all: bool) -> None:
+    names = sorted({name for each in report.findings for name in each.installations})
+    if len(names) < 2:
+        _print_findings(report.findings, shows_all=shows_all)
+    else:
+        for name in names:
+            say(f"Installation {name}")
+            _print_findings([each for each in report.findings if name in each.installations], shows_all=shows_all)
+            say()
+    if not shows_all and any(each.support is Support.UNCHANGED for each in report.findings):
+        inform("-o wide also lists the objects and settings that work as they do in Cilium")
+
+
+def _print_findings(findings: Sequence[MigrationFinding], *, shows_all: bool) -> None:
+    counts = Counter(each.support for each in findings)
+    for support in counts:
+        if shows_all or support is not Support.UNCHANGED:
+            say(f"{_HEADINGS[support]}:")
+            for each in (each for each in findings if each.support is support):
+                say(f"  {each.subject} ({each.source})")
+                say(f"    {each.detail}")
+            say()
+    say(", ".join(f"{counts[support]} {support}" for support in Support))

@@ -1,0 +1,52 @@
+"""``cilia secret``: manages the secrets that HTTP and TLS rules name. It never prints a value."""
+
+import argparse
+import time
+
+from cilia.cli.commands.arguments import Parsers, add_group, add_listing, add_scope, one_or_all, qualify
+from cilia.cli.commands.secret import changes, encryption
+from cilia.cli.commands.session import with_session
+from cilia.client.formatting import format_age
+from cilia.client.session import Session
+from cilia.contracts.kinds import kind_of, kinds_of
+from cilia.contracts.secrets import POLICY_SECRET_LIST, ListSecrets, SecretSummary
+from cilia.contracts.tables import policy_name
+from cilia.runtime.errors import Unknown
+
+
+def add_parser(commands: Parsers) -> None:
+    """Add the command."""
+    subcommands = add_group(commands, "secret")
+    summary = "list secrets, without their values"
+    examples = "  cilia secret list\n  cilia secret get shop/web-tls -o json\n"
+    for parser in add_listing(subcommands, with_session(show_secrets), SecretSummary, summary, examples):
+        add_scope(parser)
+    changes.add_subcommands(subcommands)
+    encryption.add_subcommands(subcommands)
+
+
+async def show_secrets(arguments: argparse.Namespace, session: Session) -> None:
+    """Print the stored secrets, and the missing ones that policies or gateways name."""
+    listed = await session.call(POLICY_SECRET_LIST, ListSecrets())
+    known = {each.name: each for each in listed.secrets}
+    names = [qualify(arguments, name) for name in arguments.names]
+    for name in names:
+        if name not in known:
+            raise Unknown("secret", name, known)
+    names = names or [name for name in known if arguments.namespace in (None, name.partition("/")[0])]
+    shown = [known[name] for name in names]
+    columns = ("name", "items", "expires", "used by", "author")
+    arguments.output.listing(
+        one_or_all(arguments, shown), columns, map(_format_row, shown), empty="no secrets", extra=("author",)
+    )
+
+
+def _format_row(secret: SecretSummary) -> tuple[str, ...]:
+    expires = "-"
+    if secret.expires_seconds is not None:
+        left = secret.expires_seconds - time.time()
+        expires = f"in {format_age(left)}" if left > 0 else f"{format_age(-left)} ago"
+    users = ",".join(policy_name(key) if kind_of(key) in kinds_of("policy") else key for key in secret.users[:2])
+    users += f" and {secret.user_count - 2} more" if secret.user_count > 2 else ""
+    items = "(missing)" if secret.is_missing else "(cannot be decrypted)" if secret.locked else ",".join(secret.items)
+    return secret.name, items, expires, users or "-", secret.author or "-"

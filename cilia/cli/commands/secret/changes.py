@@ -1,0 +1,194 @@
+"""``cilia secret apply``, ``create`` and ``delete``: change secrets of policies and gateways."""
+
+import argparse
+import os
+import sys
+from collections.abc import Collection, Iterable, Iterator
+from pathlib import Path
+
+from cilia.cli.commands.arguments import (
+    Parsers,
+    add_namespace,
+    add_output,
+    add_repeatable,
+    add_seconds,
+    command,
+    qualify,
+)
+from cilia.cli.commands.output import Output, say, warn
+from cilia.cli.commands.policy.changes import await_realised
+from cilia.cli.commands.policy.files import add_file_options, read_files
+from cilia.cli.commands.secret.manifests import SecretManifests
+from cilia.cli.commands.session import with_session
+from cilia.client.session import Session
+from cilia.contracts.agent import AGENT_SECRETS_WAIT, AwaitSecrets
+from cilia.contracts.calls import Call, Q
+from cilia.contracts.ids import Revision
+from cilia.contracts.kinds import kind_of, kinds_of
+from cilia.contracts.secrets import (
+    MAX_SECRET_BYTES,
+    POLICY_SECRET_APPLY,
+    POLICY_SECRET_DELETE,
+    POLICY_SECRET_LIST,
+    ApplySecret,
+    DeleteSecret,
+    ListSecrets,
+    Secret,
+    SecretChanged,
+)
+from cilia.model.http.policy_secrets import CERTIFICATE, PRIVATE_KEY, InvalidSecret, check_secret
+from cilia.runtime.errors import BadInput, Failure, Unavailable, Unknown
+
+
+def add_subcommands(group: Parsers) -> None:
+    """Add the subcommands."""
+    examples = "  cilia secret apply -f secrets.yaml\n"
+    parser = command(group, "apply", apply, "create or replace secrets from Kubernetes Secret manifests", examples)
+    add_file_options(parser, required=True, things="Secrets")
+    _add_common_options(parser)
+
+    examples = (
+        "  cilia secret create tls web-tls --cert web.crt --key web.key\n"
+        "  cilia secret create generic roots --from-file ca.crt=roots.pem --replace\n"
+    )
+    parser = command(group, "create", create, "create a secret from files", examples)
+    parser.add_argument("type", choices=("generic", "tls"), help="type of the secret; tls requires --cert and --key")
+    parser.add_argument("name", metavar="NAME", help="name, or namespace/name")
+    parser.add_argument("--cert", metavar="FILE", help=f"PEM certificate chain, stored as {CERTIFICATE}")
+    parser.add_argument("--key", metavar="FILE", help=f"PEM private key, stored as {PRIVATE_KEY}")
+    summary = "add an item from a file; ITEM=- reads standard input; repeatable"
+    add_repeatable(parser, "--from-file", metavar="[ITEM=]FILE", help=summary)
+    summary = "add an item with this value, which other users can see in the process list; repeatable"
+    add_repeatable(parser, "--from-literal", metavar="ITEM=VALUE", help=summary)
+    parser.add_argument("--replace", action="store_true", help="overwrite the secret if it exists")
+    _add_common_options(parser)
+
+    parser = command(group, "delete", with_session(delete), "delete secrets", "  cilia secret delete shop/web-tls\n")
+    parser.add_argument("names", nargs="+", metavar="NAME", help="name, or namespace/name")
+    parser.add_argument("--ignore-not-found", action="store_true", help="skip secrets that do not exist")
+    _add_common_options(parser)
+
+
+def _add_common_options(parser: argparse.ArgumentParser) -> None:
+    add_namespace(parser)
+    parser.add_argument("--wait", action="store_true", help="wait until the change is in effect on every node")
+    add_seconds(parser, "--timeout", 10.0, "timeout for --wait (default %(default)s)")
+    add_output(parser, list[SecretChanged])
+
+
+def apply(arguments: argparse.Namespace) -> int:
+    """Validate all manifests, and then store their secrets one by one."""
+    secrets = read_files(arguments, SecretManifests(arguments.namespace, strict=arguments.strict))
+    return _store_secrets(arguments, secrets.values(), must_be_new=False)
+
+
+def create(arguments: argparse.Namespace) -> int:
+    """Store one secret whose items are given by options."""
+    name = qualify(arguments, arguments.name)
+    if arguments.type == "tls" and not (arguments.cert and arguments.key):
+        raise BadInput(f"secret {name}", "the type tls requires --cert and --key")
+    items = list(_given_items(arguments))
+    secret = Secret(name, dict(items))
+    if len(secret.items) < len(items):
+        raise BadInput(f"secret {name}", "two items (data keys) have the same name")
+    try:
+        check_secret(secret)
+    except InvalidSecret as error:
+        raise BadInput(f"secret {name}", str(error)) from None
+    return _store_secrets(arguments, (secret,), must_be_new=not arguments.replace)
+
+
+async def delete(arguments: argparse.Namespace, session: Session) -> None:
+    """Delete secrets. If a name is unknown, none is deleted."""
+    listed = await session.call(POLICY_SECRET_LIST, ListSecrets())
+    stored = {each.name for each in listed.secrets if not each.is_missing}
+    names = {qualify(arguments, name) for name in arguments.names}
+    if names - stored and not arguments.ignore_not_found:
+        raise Unknown("secret", min(names - stored), stored)
+    requests = (DeleteSecret(name, session.person) for name in sorted(names & stored))
+    await _send_requests(session, POLICY_SECRET_DELETE, requests, arguments.output)
+    await _wait_for_agents(arguments, session, names)
+
+
+def _given_items(arguments: argparse.Namespace) -> Iterator[tuple[str, bytes]]:
+    for item, path in ((CERTIFICATE, arguments.cert), (PRIVATE_KEY, arguments.key)):
+        if path is not None:
+            yield item, _read_bytes(path)
+    for text in arguments.from_file:
+        item, equals, path = text.partition("=")
+        yield (item, _read_bytes(path)) if equals else (Path(text).name, _read_bytes(text))
+    for text in arguments.from_literal:
+        item, equals, value = text.partition("=")
+        if not equals:
+            raise BadInput("--from-literal", "must be ITEM=VALUE")
+        yield item, os.fsencode(value)
+
+
+def _read_bytes(path: str) -> bytes:
+    if "-----BEGIN" in path:
+        raise BadInput("--cert, --key or --from-file", "takes the name of a file, not its content")
+    try:
+        with open(sys.stdin.fileno() if path == "-" else path, "rb", closefd=path != "-") as file:
+            data = file.read(MAX_SECRET_BYTES + 1)
+    except OSError as error:
+        raise BadInput(path, error.strerror or str(error)) from error
+    if len(data) > MAX_SECRET_BYTES:
+        raise BadInput(path, f"is too large: a secret has at most {MAX_SECRET_BYTES:,} bytes")
+    return data
+
+
+def _store_secrets(arguments: argparse.Namespace, secrets: Collection[Secret], *, must_be_new: bool) -> int:
+    async def send(_: argparse.Namespace, session: Session) -> None:
+        requests = (ApplySecret(secret, session.person, must_be_new) for secret in secrets)
+        await _send_requests(session, POLICY_SECRET_APPLY, requests, arguments.output)
+        if arguments.wait:
+            await _wait_for_gateways(session, {secret.name for secret in secrets}, arguments.timeout)
+        await _wait_for_agents(arguments, session, (secret.name for secret in secrets))
+
+    for secret in secrets:
+        value, *others = secret.items.values()
+        if not others and value.endswith(b"\n") and value.count(b"\n") == 1:
+            warn(
+                f"the value of secret {secret.name} ends with a newline, so a policy's headerMatches rule cannot use it"
+            )
+    return with_session(send)(arguments)
+
+
+async def _send_requests(session: Session, call: Call[Q, SecretChanged], requests: Iterable[Q], output: Output) -> None:
+    results = []
+    for request in requests:
+        results.append(changed := await session.call(call, request))
+        if not output.is_data:
+            say(f"{changed.action:<9} Secret/{changed.name}")
+        for text in changed.warnings:
+            warn(text)
+    if output.is_data:
+        output.data(results)
+
+
+async def _wait_for_gateways(session: Session, names: Collection[str], timeout_seconds: float) -> None:
+    """Wait for the listeners that were closed because their secrets were missing."""
+    listed = (each for each in (await session.call(POLICY_SECRET_LIST, ListSecrets())).secrets if each.name in names)
+    if keys := tuple(
+        f"Secret/{each.name}" for each in listed if {*map(kind_of, each.users)} - kinds_of("policy").keys()
+    ):
+        realised = await await_realised(session, Revision(0), timeout_seconds, keys=keys, owner="loadbalancer")
+        if not realised.complete:
+            reasons = "; ".join(realised.reasons or realised.stragglers)
+            raise Unavailable(
+                "a gateway", f"the change is stored, but is not served yet; see 'cilia status'. {reasons}"
+            )
+
+
+async def _wait_for_agents(arguments: argparse.Namespace, session: Session, names: Iterable[str]) -> None:
+    """With ``--wait``, ask every agent, because only the agents know which secrets they hold."""
+    if not arguments.wait:
+        return
+    nodes, request = list(await session.agents()), AwaitSecrets(tuple(names), arguments.timeout)
+    responses = await session.call_nodes(nodes, AGENT_SECRETS_WAIT, request, arguments.timeout + 1)
+    if late := [f"{node}: {response}" for node, response in responses.items() if isinstance(response, Failure)]:
+        raise Unavailable(
+            "a node",
+            f"the change is stored, but {len(late):,} of {len(nodes):,} nodes have not confirmed it; "
+            f"see 'cilia status'. {'; '.join(late[:3])}",
+        )

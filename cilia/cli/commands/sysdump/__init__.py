@@ -1,0 +1,3 @@
+"""``cilia sysdump``: collects a cluster's state and logs in one archive, for troubleshooting."""
+
+from cilia.cli.commands.sysdump.command import add_parser as add_parser

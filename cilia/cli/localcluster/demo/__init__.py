@@ -1,0 +1,1 @@
+"""The guided demo behind ``cilia demo``. :mod:`.tour` lists its steps."""

@@ -1,0 +1,1 @@
+"""Access to this machine's Docker engine and its containers."""

@@ -1,3 +1,0 @@
-"""``cilia connectivity test``: tests connectivity and policy between nodes with temporary pods."""
-
-from cilia.commands.connectivity.command import add_parser as add_parser

@@ -1,3 +1,0 @@
-"""``cilia status``: shows the health of the cluster, as :mod:`cilia.client.status` evaluates it."""
-
-from cilia.commands.status.command import add_parser as add_parser

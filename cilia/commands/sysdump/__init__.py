@@ -1,3 +1,0 @@
-"""``cilia sysdump``: collects a cluster's state and logs in one archive, for troubleshooting."""
-
-from cilia.commands.sysdump.command import add_parser as add_parser

@@ -1,0 +1,1 @@
+"""What the programs that run an Envoy share with each other and with the agent."""

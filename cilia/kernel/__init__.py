@@ -1,0 +1,1 @@
+"""Programs a node's kernel: BPF, network namespaces and the routing daemon."""

@@ -1,0 +1,1 @@
+"""Reads YAML and JSON manifests of any kind, and describes their schemas."""

@@ -1,0 +1,1 @@
+"""Pure logic: parses objects, and computes policy, Services, gateways and meshes. No I/O."""

@@ -1,0 +1,178 @@
+"""Evaluates recorded flows against a set of current or proposed policies."""
+
+from collections.abc import Callable, Iterable, Mapping, Sequence, Set
+from dataclasses import replace
+from functools import cache, partial
+from itertools import starmap
+
+from cilia.contracts.direction import Direction
+from cilia.contracts.explanations import RulePath, VerdictReason
+from cilia.contracts.flows import RecordedPeer
+from cilia.contracts.protocols import IpProtocol
+from cilia.contracts.service_parts import ServicePart
+from cilia.model.policy.engine.engine import Engine
+from cilia.model.policy.engine.events import PolicyPut, ServiceChanged
+from cilia.model.policy.engine.explicit_denials import Destination, DestinationIndex, deciding_specs
+from cilia.model.policy.engine.options import Mode, Options
+from cilia.model.policy.engine.rules import Policy
+from cilia.model.policy.explain.clauses import Clause
+from cilia.model.policy.explain.evaluation import Evaluator
+from cilia.model.policy.explain.flow_ends import FlowEnd
+from cilia.model.policy.explain.host_evaluation import HostEvaluator, HostRules, RuleSelector, host_rule_paths
+from cilia.model.policy.explain.packet import Packet
+from cilia.model.policy.explain.side_verdict import Evaluation, SideVerdict
+from cilia.model.policy.observed.flow_ends import RecordedEnds
+from cilia.model.policy.observed.flows import ObservedFlow, Resolvers, node_labels_of
+
+PodNodes = Mapping[tuple[str, ...], Set[str]]
+"""The nodes that run pods with each set of security labels."""
+Workloads = Set[tuple[tuple[str, ...], str]]
+"""Groups of pods, each as the labels and the workload of a recorded peer."""
+
+
+class FlowEvaluator:
+    """Evaluates recorded flows against one set of policies and the Services that they refer to.
+
+    Args:
+        audit: The cluster is in audit mode.
+        audited_pods: The pods that are in audit mode themselves.
+        unencrypted_nodes: The pods' nodes if the cluster does not encrypt, and otherwise None.
+        hosts: The rules of some nodes, to use instead of the host policies in ``policies``.
+    """
+
+    def __init__(
+        self,
+        policies: Iterable[Policy],
+        options: Options | None = None,
+        services: Mapping[str, ServicePart] | None = None,
+        *,
+        audit: bool = False,
+        audited_pods: Workloads = frozenset(),
+        unencrypted_nodes: PodNodes | None = None,
+        hosts: Mapping[str, HostRules] | None = None,
+    ) -> None:
+        engine = Engine(options)
+        engine.apply([*starmap(ServiceChanged, (services or {}).items()), *map(PolicyPut, policies)])
+        self._evaluator = Evaluator(engine)
+        self._variant = cache(partial(Evaluator, engine))
+        self._audit, self._audited_pods = audit, audited_pods
+        self._nodes = unencrypted_nodes
+        self._ends = RecordedEnds(engine)
+        self._hosts = dict(hosts or {})
+        self._selector = RuleSelector(engine.policies.values(), engine.mode, audit=audit)
+        self._rules_of = cache(lambda end: self._hosts.get(end.node) or self._selector.select(node_labels_of(end)))
+        self._host_evaluator = cache(partial(HostEvaluator, engine))
+        tiered = (spec for policy in engine.policies.values() for spec in policy.specs if spec.tier)
+        self._has_networks = any(rule.prefixes for spec in tiered for rule in spec.rules)
+        self._pools = [pool for each in engine.cluster_networks if not each.cluster for pool in each.pods]
+
+    @property
+    def rules(self) -> Iterable[RulePath]:
+        """Every rule that can match something."""
+        return self._evaluator.rules
+
+    @property
+    def host_rules(self) -> Iterable[RulePath]:
+        """Every rule of host policies that can match something."""
+        return host_rule_paths(self._evaluator.engine)
+
+    @property
+    def clauses(self) -> Iterable[Clause]:
+        """Every clause of the HTTP and TLS rules."""
+        return self._evaluator.clauses
+
+    def ip_versions(self, source: RecordedPeer, destination: RecordedPeer, packet: Packet) -> list[int]:
+        """Return the address families that a flow can have had; none if no rule depends on that."""
+        if not self._has_networks:
+            return []
+        if packet.protocol in (IpProtocol.ICMP, IpProtocol.ICMPV6):
+            return [4 if packet.protocol == IpProtocol.ICMP else 6]
+        ends = ([end.address] if end.address else end.prefixes or self._pools for end in (source, destination))
+        client, server = ({6 if ":" in each else 4 for each in addresses} or {4, 6} for addresses in ends)
+        return sorted(client & server or server)
+
+    def _find_server(self, destination: RecordedPeer, ip_version: int) -> FlowEnd:
+        server = self._ends.find(destination)
+        return replace(server, ip_version=ip_version) if ip_version else server
+
+    def evaluate(
+        self,
+        source: RecordedPeer,
+        destination: RecordedPeer,
+        packet: Packet,
+        *,
+        resolvers: Resolvers = (),
+        ip_version: int = 0,
+    ) -> Evaluation:
+        """Return the verdict on a flow. A query has only an egress verdict, as in the record.
+
+        A flow that a host policy has recorded has only the verdict of that node.
+
+        Raises:
+            BadFlows: The source or the destination is invalid.
+        """
+        client, server = self._ends.find(source), self._find_server(destination, ip_version)
+        if resolvers:
+            client = replace(client, resolvers=tuple((self._ends.find(end), port) for end, port in resolvers))
+        if source.node or destination.node:
+            evaluator = self._host_evaluator(self._rules_of(source if source.node else destination))
+            other = SideVerdict(True, VerdictReason.NOT_ENFORCED)
+            if source.node:
+                client = replace(
+                    client, resolvers=tuple((evaluator.relabel(end), port) for end, port in client.resolvers)
+                )
+                return Evaluation(evaluator.evaluate_side(client, server, packet, egress=True), other)
+            return Evaluation(other, evaluator.evaluate_side(server, client, packet, egress=False))
+        evaluated = self._evaluator_for(source, destination).evaluate(client, server, packet)
+        return evaluated._replace(ingress=SideVerdict(True, VerdictReason.NOT_ENFORCED)) if packet.query else evaluated
+
+    def evaluate_recorded(self, flow: ObservedFlow) -> Evaluation:
+        """Return the verdict on a flow that was recorded."""
+        return self.evaluate(
+            flow.source, flow.destination, flow.packet, resolvers=flow.resolvers, ip_version=flow.ip_version
+        )
+
+    def index_denials(self, flows: Sequence[ObservedFlow]) -> Callable[[RecordedPeer], int]:
+        """Return a function that gives the mask of the flows' destinations that a pod is denied
+        explicitly (:mod:`cilia.model.policy.engine.explicit_denials`).
+        """
+        engine = self._evaluator.engine
+        destinations = [
+            Destination(self._ends.find(each.destination).peer, each.packet.protocol, each.packet.port)
+            for each in flows
+        ]
+        find = cache(DestinationIndex(engine, destinations).find_denied)
+
+        def find_denied(source: RecordedPeer) -> int:
+            client = self._ends.find(source)
+            return find(deciding_specs(engine, client.peer)) if client.is_subject and not self._audit else 0
+
+        return find_denied
+
+    def has_dns_rule(self, flow: ObservedFlow) -> bool:
+        """Return True if a DNS rule inspects a flow."""
+        client, server = self._ends.find(flow.source), self._find_server(flow.destination, flow.ip_version)
+        is_enforced = client.is_subject and self._evaluator.engine.mode is not Mode.NEVER
+        return is_enforced and self._evaluator.has_dns_rule(client, server, flow.packet)
+
+    def needs_dns_rule(self, flow: ObservedFlow) -> bool:
+        """Return True if a flow has a DNS rule, and would be dropped without that rule."""
+        client, server = self._ends.find(flow.source), self._find_server(flow.destination, flow.ip_version)
+        evaluator = self._evaluator_for(flow.source, flow.destination)
+        return client.is_subject and evaluator.needs_dns_rule(client, server, flow.packet)
+
+    def _evaluator_for(self, source: RecordedPeer, destination: RecordedPeer) -> Evaluator:
+        sides = (Direction.EGRESS, source), (Direction.INGRESS, destination)
+        audited = tuple(side for side, end in sides if self._audit or (end.labels, end.workload) in self._audited_pods)
+        return self._variant(audited=audited, is_unencrypted=self._is_unencrypted(source, destination))
+
+    def _is_unencrypted(self, source: RecordedPeer, destination: RecordedPeer) -> bool:
+        if self._nodes is None:
+            return False
+        nodes = self._nodes.get(source.labels, frozenset())
+        return len(nodes) != 1 or nodes != self._nodes.get(destination.labels)
+
+
+def is_audited(evaluated: Evaluation) -> bool:
+    """Return True if a flow passes only because of audit mode."""
+    return evaluated.allowed and any(side.audited for side in evaluated)

@@ -1,1 +1,0 @@
-"""Code for HTTP and TLS rules that the agent and ``cilia-proxy``, Envoy's supervisor, share."""

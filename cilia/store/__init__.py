@@ -1,0 +1,1 @@
+"""Keeps a component's state in etcd, and runs its replicas."""

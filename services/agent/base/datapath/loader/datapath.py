@@ -1,0 +1,220 @@
+"""Configures and loads the BPF programs, replacing those from before an agent restart.
+
+Pinned maps are reused. Programs are reloaded at every start and replaced atomically at each attach
+point, so that no packet bypasses them. Calls wait for the kernel's RTNL lock, and for an RCU grace
+period when they create a link, so they must run in the worker thread.
+"""
+
+import struct
+from collections.abc import Callable
+from contextlib import closing
+from pathlib import Path
+from typing import Final
+
+from cilia.abi import maps
+from cilia.contracts.encryption import MAX_EXEMPT_PORTS
+from cilia.kernel.datapath.clock import TICKS_PER_SECOND
+from cilia.kernel.datapath.features import ensure_bpffs, finds_route_source, reads_kernel_context
+from cilia.kernel.datapath.map_info import open_map_info
+from cilia.kernel.datapath.migration import Migration, recover
+from cilia.kernel.datapath.objects import OBJECTS_DIR, LoadedObject, LoadOptions, load, read_map_names, read_variables
+from cilia.runtime.net.netns import own_netns_cookie
+from services.agent.base.address import ip_to_int, ipv4_to_int, pack_ip
+from services.agent.base.config import Config, DenyResponse, HostRouting, NativeFallback, RoutingMode
+from services.agent.base.datapath.loader.devices import NodeDevices
+from services.agent.base.datapath.loader.encryption import DatapathEncryption
+from services.agent.base.datapath.loader.format_1 import seed_host_addresses
+from services.agent.base.datapath.loader.nat_ports import NatPortsMap, ephemeral_ports, masquerade_ports
+from services.agent.base.datapath.loader.sizes import dns_entries, dns_sets, max_entries, may_have_ipv6, memory_bytes
+from services.agent.core.balancer.settings import Dispatch, SocketScope
+from services.agent.features.dns.settings import DnsDenial
+
+BPF_OBJECT: Final = OBJECTS_DIR / "cilia.o"
+HOST_OBJECT: Final = "host.o"
+EGRESS_OBJECT: Final = "egress.o"
+DENIAL_RCODES: Final = {DnsDenial.NXDOMAIN: 3, DnsDenial.REFUSED: 5}
+PODS_SHARING_NAT: Final = 8
+"""Minimum number of pods needed to fill the NAT map. It caps each pod's quota."""
+EGRESS_PATH_ENTRIES: Final = 40_960
+"""Size of cilia_egress_paths: twice what the most groups need, because old entries go last."""
+EVENT_BURST_SECONDS: Final = 4
+"""Burst size of flow events, in seconds of the rate limit."""
+
+
+def install_datapath(config: Config, devices: NodeDevices, attach: Callable[[LoadedObject], None]) -> LoadedObject:
+    """Load the programs with the pinned maps, and attach them.
+
+    A pinned map with another layout or size is recreated, and its entries, including flows, are
+    copied while traffic continues. The data plane is unchanged until the new programs are attached.
+
+    Raises:
+        CannotMigrate, MapFull: The entries cannot be converted, or do not fit into the new map.
+        LoadFailed: The kernel refused a program.
+    """
+    ensure_bpffs()
+    pins = Path(config.pin_directory)
+    recover(pins)
+    if not config.egress_gateway:
+        unpin_egress_rules(pins)
+    objects = load_datapath(config, devices)
+    migration = Migration(objects, pins)
+    try:
+        seed_host_addresses(objects, pins)
+        migration.copy()
+        with closing(NatPortsMap(objects)) as ports:
+            ports.set_range(*masquerade_ports(*ephemeral_ports()))
+        migration.commit()
+        attach(objects)
+        others = [HOST_OBJECT] * config.host_firewall + [EGRESS_OBJECT] * config.egress_gateway
+        migration.finish({name for each in others for name in read_map_names(OBJECTS_DIR / each)})
+    except BaseException:
+        objects.close()
+        raise
+    finally:
+        migration.close()
+    return objects
+
+
+def unpin_egress_rules(pins: Path) -> None:
+    """Discard the rules of an agent that had the egress gateway on, because they go stale."""
+    paths = pins / maps.EGRESS_PATHS.name
+    if paths.exists() and open_map_info(paths).max_entries > maps.EGRESS_PATHS.max_entries:
+        (pins / maps.EGRESS_RULES.name).unlink(missing_ok=True)
+        paths.unlink()
+
+
+def load_datapath(config: Config, devices: NodeDevices) -> LoadedObject:
+    """Load the programs over the pinned maps.
+
+    Raises:
+        LoadFailed: The kernel refused a program.
+    """
+    return load(Path(config.object_file) if config.object_file else BPF_OBJECT, _load_options(config, devices))
+
+
+def load_auxiliary(config: Config, devices: NodeDevices, name: str) -> LoadedObject:
+    """Load another object over the maps that the data plane has pinned, and with its variables.
+
+    Raises:
+        LoadFailed, MapMismatch: The kernel refused a program, or a pinned map has another layout.
+    """
+    return load(OBJECTS_DIR / name, auxiliary_options(config, devices, name))
+
+
+def auxiliary_options(config: Config, devices: NodeDevices, name: str) -> LoadOptions:
+    """Return those of the data plane's variables and map sizes that another object has too."""
+    file, common = OBJECTS_DIR / name, _load_options(config, devices)
+    values = {**common.variables, "node_netns": own_netns_cookie()}
+    return LoadOptions(
+        variables={each: values[each] for each in values.keys() & read_variables(file)},
+        max_entries={each: common.max_entries[each] for each in common.max_entries.keys() & read_map_names(file)},
+        pin_directory=common.pin_directory,
+    )
+
+
+def _load_options(config: Config, devices: NodeDevices) -> LoadOptions:
+    pins = Path(config.pin_directory)
+    pins.mkdir(parents=True, exist_ok=True)
+    has_ipv6 = may_have_ipv6(config.pool6, pins)
+    sizes = max_entries(config.maps, memory_bytes(), has_ipv6=has_ipv6) | dns_entries(config.dns)
+    if config.egress_gateway:
+        sizes[maps.EGRESS_PATHS.name] = EGRESS_PATH_ENTRIES
+    return LoadOptions(
+        variables=config_variables(
+            config,
+            devices,
+            has_route_source=finds_route_source(),
+            nat_entries=sizes[maps.NAT.name],
+            reads_offload=reads_kernel_context(),
+        ),
+        max_entries=sizes,
+        pin_directory=pins,
+        migrate=True,
+    )
+
+
+def config_variables(
+    config: Config, devices: NodeDevices, *, has_route_source: bool, nat_entries: int, reads_offload: bool
+) -> dict[str, int | bool | bytes]:
+    """Return the values of the programs' read-only variables (bpf/lib/base/config.h).
+
+    Args:
+        has_route_source: The kernel's route lookups can return a source address.
+        nat_entries: Size of cilia_nat, which holds two entries per mapping.
+        reads_offload: The programs can check a packet's offload metadata against its headers.
+    """
+    subnet = devices.subnets.get(4) if config.native_fallback is NativeFallback.TUNNEL else None
+    name_sets, address_sets = dns_sets(config.dns)
+    return {
+        "node_ipv4": ipv4_to_int(config.ipv4),
+        "node_ipv6": pack_ip(ip_to_int(config.ipv6) if config.ipv6 else 0),
+        "overlay_ifindex": devices.vxlan,
+        "overlay_mtu": devices.mtu_bytes if devices.vxlan else 0,
+        "tunnel_port": config.vxlan_port,
+        "is_native": config.routing is RoutingMode.NATIVE,
+        "crosses_routers": config.native_fallback is NativeFallback.ROUTES,
+        "link_mask": ipv4_to_int(str(subnet.netmask)) if subnet else 0,
+        "relays_by_tunnel": config.balancer.dispatch is Dispatch.TUNNEL,
+        "error_copy_rate": config.balancer.error_copies,
+        "routes_in_bpf": config.host_routing is not HostRouting.STACK and not devices.has_ipsec,
+        "routes_world_in_bpf": config.masquerade or config.host_routing is HostRouting.BPF,
+        "finds_route_source": has_route_source,
+        "has_l3_devices": has_l3_devices(devices),
+        "masquerades": config.masquerade,
+        "nat_quota": min(config.nat_quota or nat_entries, max(nat_entries // 2 // PODS_SHARING_NAT, 1)),
+        "external_flows": config.maps.external,
+        "ticks_per_second": TICKS_PER_SECOND,
+        "reads_offload": reads_offload,
+        "trace_ticks": int(config.trace_seconds * TICKS_PER_SECOND),
+        "event_rate": config.event_limit,
+        "event_burst": EVENT_BURST_SECONDS * config.event_limit,
+        "node_event_rate": config.node_event_limit,
+        "node_event_burst": EVENT_BURST_SECONDS * config.node_event_limit,
+        "marks_direct_flows": config.balancer.sockets is not SocketScope.PODS,
+        "observes_dns": config.dns.visibility,
+        "dns_denial_rcode": DENIAL_RCODES[config.dns.denial],
+        "dns_grace_seconds": config.dns.grace_seconds,
+        "dns_name_sets": name_sets,
+        "dns_address_sets": address_sets,
+        **_policy_variables(config),
+        **_encryption_variables(devices.encryption),
+    }
+
+
+def _policy_variables(config: Config) -> dict[str, int]:
+    rate = config.policy_deny_response_limit if config.policy_deny_response is DenyResponse.ICMP else 0
+    variables = {"deny_response_rate": rate, "has_host_firewall": config.host_firewall}
+    variables["has_egress_gateway"] = config.egress_gateway
+    variables["has_cilium_nodes"] = config.kubernetes.beside_cilium
+    variables["filters_frontends"] = config.host_firewall and config.host_firewall_frontends
+    return {name: value for name, value in variables.items() if value}  # object_file may lack them
+
+
+def _encryption_variables(encryption: DatapathEncryption) -> dict[str, int | bool | bytes]:
+    if not encryption.port:
+        return {}  # the setting object_file may name an object that lacks them
+    ports = encryption.exempt_ports
+    return {
+        "wireguard_port": encryption.port,
+        "encrypts": encryption.encrypts,
+        "is_strict": encryption.is_strict,
+        "exempt_ports": struct.pack(f"!{len(ports)}H", *ports).ljust(2 * MAX_EXEMPT_PORTS, b"\0"),
+    }
+
+
+def has_l3_devices(devices: NodeDevices) -> bool:
+    """Return true if the programs are attached to a device without Ethernet headers."""
+    return any(devices.entries[index].is_l3 for index in devices.hooked if index in devices.entries)
+
+
+def needs_reload(before: NodeDevices, after: NodeDevices) -> bool:
+    """Return true if a change of the devices changes the programs' variables."""
+    old, new = ((each.vxlan, each.mtu_bytes, each.has_ipsec, has_l3_devices(each)) for each in (before, after))
+    return old != new or before.encryption != after.encryption or before.subnets.get(4) != after.subnets.get(4)
+
+
+def disabled_protections(*, reads_offload: bool) -> tuple[str, ...]:
+    """Describe each protection that is off because this kernel does not support it."""
+    if reads_offload:
+        return ()
+    return ("offload metadata of pod packets is not checked against their headers (needs Linux 6.2 with BTF)",)

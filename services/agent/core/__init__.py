@@ -1,0 +1,1 @@
+"""Connects pods, and enforces their policy and Services."""

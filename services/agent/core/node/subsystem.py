@@ -1,0 +1,207 @@
+"""Node subsystem: registers the node, sends heartbeats, obtains blocks of pod addresses, and
+subscribes to the control plane's data.
+"""
+
+import asyncio
+import logging
+from collections.abc import Iterable, Mapping
+from functools import partial
+from pathlib import Path
+from typing import Any, Final
+
+from cilia.bus import Bus
+from cilia.contracts.agent import LoopName, LoopStatus, TableStatus
+from cilia.contracts.ids import NodeName, Revision
+from cilia.contracts.ipam import RegisterNode
+from cilia.contracts.mesh import CLUSTERS, REMOTE_NODES
+from cilia.contracts.tables import ONE_SHARD, Node, Pool
+from cilia.runtime.concurrency.notify import Signal
+from cilia.runtime.diagnostics.metrics import Metrics
+from cilia.runtime.process.lifecycle import Loop
+from cilia.table.shard import Change
+from cilia.table.subscriber import TableSubscriber
+from services.agent.base.address import ip_to_int
+from services.agent.base.config import Config, RoutingMode
+from services.agent.base.datapath.kernel import Kernel
+from services.agent.base.datapath.loader.devices import set_gateways
+from services.agent.base.subsystem import Subsystem
+from services.agent.core.node.directory import NameDirectory
+from services.agent.core.node.envoy_presence import EnvoyPresence
+from services.agent.core.node.gateways import GatewayMap
+from services.agent.core.node.pool import Addresses, AddressPool
+from services.agent.core.node.registration import MEMBERSHIP_FILE, Registration
+from services.agent.core.node.releases import RELEASES_FILE, read_releases, write_releases
+from services.agent.core.node.tables import Tables
+
+log = logging.getLogger(__name__)
+
+REPORT_SECONDS: Final = 30.0
+POOLS_SECONDS: Final = 5.0
+"""How long a registration waits for the pools table."""
+
+
+class NodeSubsystem(Subsystem):
+    """The node as a member of its cluster.
+
+    Attributes:
+        bus: The connection to the control plane.
+        tables: The node's subscriptions to the cluster's tables.
+        clusters, remote_nodes: Mesh tables, run by the mesh subsystem; empty without a mesh.
+        directory: Looks up the names of remote pods and policies on demand.
+        registered: Emitted after each registration, in order, with the gateways of pods.
+        comparison_due: Emitted in each registration with its revision, to compare rows with pods.
+        nodes_changed: Emitted with each change of the nodes table.
+        pools_changed: Emitted with all pools after each change.
+    """
+
+    def __init__(self, config: Config, kernel: Kernel, bus: Bus) -> None:
+        self._kernel = kernel
+        self.bus = bus
+        self.tables = Tables.subscribe(bus, config.node)
+        self.clusters = TableSubscriber(bus, CLUSTERS, [ONE_SHARD], is_optional=True)
+        self.remote_nodes = TableSubscriber(bus, REMOTE_NODES, is_optional=True)
+        self.directory = NameDirectory(bus)
+        self.gateways = self.own(GatewayMap(kernel.objects))
+        releases = Path(config.state_directory) / RELEASES_FILE
+        self.pool = AddressPool(
+            config.versions, released=read_releases(releases), save=partial(write_releases, releases)
+        )
+        self._has_egress = config.egress_gateway
+        self._own_pools = (config.pool, config.pool6)
+        self.registered = Signal[Addresses]()
+        self.comparison_due = Signal[Revision]()
+        self.nodes_changed = Signal[Mapping[NodeName, Node], Iterable[NodeName]]()
+        self.pools_changed = Signal[Iterable[Pool]]()
+        routing = "native" if config.routing is RoutingMode.NATIVE else f"vxlan:{config.vxlan_port}"
+        self._envoy = EnvoyPresence(config.proxy.envoy)
+        own = RegisterNode(
+            config.node,
+            config.ipv4,
+            config.ipv6,
+            config.labels,
+            *self._own_pools,
+            routing=routing,
+            has_envoy=self._envoy.is_installed,
+            has_host_firewall=config.host_firewall,
+            has_egress_gateway=config.egress_gateway,
+        )
+        file = Path(config.state_directory) / MEMBERSHIP_FILE
+        self.registration = Registration(bus, own, self.pool, file, self._on_registered)
+        kernel.drift_checks.add("gateways", lambda: self.gateways.check_drift(kernel.readers.run))
+
+    async def _on_registered(self, revision: Revision) -> None:
+        await self._await_pools()
+        gateways = self.pool.gateways
+        self._kernel.host.gateways = [*filter(None, gateways)]
+        await self._kernel.links.run(set_gateways, self._kernel.devices.host, self._kernel.host.gateways)
+        self.gateways.write(ip_to_int(gateway) for gateway in gateways if gateway)
+        self.registered.emit(gateways)
+        self.comparison_due.emit(revision)
+
+    def loops(self) -> dict[str, Loop]:
+        """Return the loops of the tables and of the registration."""
+        return {
+            **{f"table {name}": table.run for name, table in self.tables.by_name().items()},
+            "nodes": self._watch_nodes,
+            "pools": self._watch_pools,
+            "pod changes": self.directory.run,
+            "registration": self.registration.run,
+            "envoy presence": partial(self._envoy.run, self.registration),
+            "blocks": self.registration.request_blocks,
+            "spare blocks": self.registration.return_blocks,
+            **({"egress presence": self._report_egress} if self._has_egress else {}),
+        }
+
+    async def _report_egress(self) -> None:
+        """Repeat the setting while the node's row lacks it, because an older ipam drops it."""
+
+        def is_missing() -> bool:
+            row = self.tables.nodes.rows(ONE_SHARD).get(self.registration.node)
+            return row is not None and not row.has_egress_gateway
+
+        while True:
+            await self.tables.nodes.wait_until(is_missing)
+            await asyncio.sleep(REPORT_SECONDS)
+            if is_missing():
+                self.registration.report_again()
+
+    def warnings(self) -> list[str]:
+        """Return why the installed Envoy is unusable."""
+        return self._envoy.warnings()
+
+    async def _await_pools(self) -> None:
+        """Wait until the pool of each block is known, before any address is allocated."""
+        try:
+            async with asyncio.timeout(POOLS_SECONDS):
+                await self.tables.pools.wait_complete()
+                self._apply_pools()
+                await self.registration.pools_heard.wait_until(lambda: all(map(self.pool.knows, self.pool.blocks)))
+        except TimeoutError:
+            log.warning(
+                "the address pool of some of this node's pod CIDRs is not known yet; assuming the pool in the agent's settings"
+            )
+
+    async def _watch_pools(self) -> None:
+        async for _ in self.tables.pools.changes():
+            self._apply_pools()
+            self.pools_changed.emit(self.tables.pools.rows(ONE_SHARD).values())
+
+    def _apply_pools(self) -> None:
+        self.pool.set_pools(self.tables.pools.rows(ONE_SHARD), self._own_pools)
+        self.registration.pools_heard.notify()
+
+    async def _watch_nodes(self) -> None:
+        async for changes in self.tables.nodes.changes():
+            self.bus.known_nodes = len(self.tables.nodes.rows(ONE_SHARD))
+            for change in changes:
+                self._check_own_row(change)
+                await self.tables.node_feed.deliver(change, self.nodes_changed.emit)
+
+    def _check_own_row(self, change: Change[NodeName, Node]) -> None:
+        """Register again if the node's row was removed or lost a block, or if etcd was restored."""
+        own = self.registration.node
+        row = change.upserts.get(own)
+        if row is not None:
+            self._envoy.set_node_row(row)
+            self.registration.record_draining(draining=row.draining, sequence=change.sequence)
+            self.registration.record_blocks(row.pod_cidrs, change.sequence)
+        is_as_it_was = own not in change.removes and (row is None or set(self.pool.blocks) <= set(row.pod_cidrs))
+        if not is_as_it_was or not self.registration.matches_etcd_history(change.sequence):
+            self.registration.reregister()
+
+    def table_statuses(self) -> tuple[TableStatus, ...]:
+        """Return the sync status of each table."""
+        tables = self.tables.by_name()
+        if self.clusters.rows(ONE_SHARD):
+            tables |= {CLUSTERS.name: self.clusters, REMOTE_NODES.name: self.remote_nodes}
+        return tuple(_table_status(name, table) for name, table in tables.items())
+
+    def statuses(self) -> Iterable[LoopStatus]:
+        """Return the state of the registration."""
+        registration = self.registration
+        yield LoopStatus(LoopName.REGISTRATION, 1, int(not registration.is_registered), 0, registration.last_error)
+
+    def errors(self) -> Iterable[str]:
+        """Return the problems with the NATS connection and the registration."""
+        registration = self.registration
+        return self.bus.problem, registration.last_error, registration.disk_error
+
+    def register_metrics(self, metrics: Metrics) -> None:
+        """Register the metrics of the bus, the tables and free pod addresses."""
+        metrics.count("bus", self.bus.counters)
+        for name, table in self.tables.by_name().items():
+            metrics.count("table", table.counters, table=name)
+        metrics.gauge("pod_addresses_free", "IPv4 addresses left for pods", lambda: self.pool.free(4))
+        metrics.gauge("pod_addresses_ipv6_free", "IPv6 addresses left for pods", lambda: self.pool.free(6))
+
+
+def _table_status(name: str, table: Any) -> TableStatus:
+    shards = list(table.shards)
+    return TableStatus(
+        name=name,
+        complete=table.complete,
+        shards=len(shards),
+        rows=sum(len(table.rows(shard)) for shard in shards),
+        sequence=max((table.sequence(shard) for shard in shards), default=0),
+        resyncs=table.counters.requests,
+    )

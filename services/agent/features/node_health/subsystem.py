@@ -1,0 +1,101 @@
+"""Node health subsystem: probes the paths to other nodes and reports the results."""
+
+import asyncio
+import random
+from collections.abc import Callable, Iterable, Mapping
+from functools import partial
+
+from msgspec.structs import replace
+
+from cilia.contracts.ids import NodeName
+from cilia.contracts.node_health import NodeHealth, PeerHealth
+from cilia.contracts.tables import Node
+from cilia.runtime.diagnostics.metrics import Metrics, Series
+from cilia.runtime.process.lifecycle import Loop
+from services.agent.base.config import Config
+from services.agent.base.datapath.kernel import Kernel
+from services.agent.base.subsystem import Subsystem
+from services.agent.core.balancer.subsystem import BalancerSubsystem
+from services.agent.core.endpoint.subsystem import EndpointSubsystem
+from services.agent.core.events.log import EventLog
+from services.agent.core.events.sources import record_peer
+from services.agent.core.node.subsystem import NodeSubsystem
+from services.agent.features.node_health.endpoint import HealthEndpoint
+from services.agent.features.node_health.link import HealthLink
+from services.agent.features.node_health.node_port import HealthPort
+from services.agent.features.node_health.peers import Peers
+from services.agent.features.node_health.prober import Prober, Sender
+from services.agent.features.node_health.sockets import ProbeSockets
+
+
+class HealthSubsystem(Subsystem):
+    """Produces this node's row of the health matrix. An unhealthy peer is not an agent error.
+
+    Args:
+        tell: Called when a peer's set of failing probes changes.
+    """
+
+    def __init__(
+        self, config: Config, tell: Callable[[PeerHealth], None], endpoint: HealthEndpoint, sender: Sender | None = None
+    ) -> None:
+        self.endpoint = endpoint
+        self._is_on = config.health.period_seconds > 0
+        self._has_endpoint = config.health.endpoint
+        self.peers = Peers(config.node, random.Random(config.node))
+        self.prober = Prober(config, self.peers, sender or ProbeSockets(config.health, endpoint), tell)
+
+    def feed(self, upserts: Mapping[NodeName, Node], removes: Iterable[NodeName]) -> None:
+        """Apply changes of the nodes table. A node that runs Cilium would answer no probe."""
+        if self._is_on:
+            agents = {name: row for name, row in upserts.items() if not row.runs_cilium}
+            self.peers.feed(agents, (*removes, *(upserts.keys() - agents.keys())), asyncio.get_running_loop().time())
+            self.prober.peers_changed()
+
+    def summarize(self) -> NodeHealth | None:
+        """Return this node's probe results, or None if probes are disabled."""
+        if not self._is_on:
+            return None
+        return replace(self.peers.summarize(self.prober.cycle_seconds), endpoint_error=self.endpoint.error)
+
+    def status_fields(self) -> dict[str, object]:
+        """Return the probe results."""
+        return {"health": self.summarize()}
+
+    def loops(self) -> dict[str, Loop]:
+        """Return the loops that probe, and the loop that keeps the health endpoint."""
+        loops: dict[str, Loop] = {"peer rounds": self.prober.run_rounds, "peer rechecks": self.prober.run_rechecks}
+        loops["peer scans"] = self.prober.run_scans
+        if self._has_endpoint:
+            loops["health endpoint"] = self.endpoint.run
+        return loops if self._is_on else {}
+
+    def register_metrics(self, metrics: Metrics) -> None:
+        """Register the probe counters and the number of peers per state, without per-peer
+        series.
+        """
+        metrics.count("health_probes", self.prober.counters)
+        metrics.gauges(
+            "cilium_node_health_connectivity_status", "other nodes by health probe result", self._count_peers
+        )
+
+    def _count_peers(self) -> Series:
+        row = self.summarize()
+        for state, number in row.counts.items() if row else ():
+            yield {"type": "node", "status": state.replace("pending", "unknown")}, number
+
+
+def open_node_health(
+    config: Config, kernel: Kernel, node: NodeSubsystem, pods: EndpointSubsystem, lb: BalancerSubsystem, log: EventLog
+) -> HealthSubsystem:
+    """Return the subsystem with a real health endpoint, subscribed to the node's changes."""
+    link = HealthLink(kernel, pods.links, pods.table)
+    endpoint = HealthEndpoint(config, link, HealthPort(config, lb.reconciler.keep_unlisted, pods.endpoints).keep)
+    subsystem = HealthSubsystem(config, partial(record_peer, log), endpoint)
+    kernel.check_programs_on(link.devices)
+    kernel.host.updated.subscribe(endpoint.check_soon)
+    pods.link_watch.host_ends.health_routes = link.routes
+    pods.link_watch.damaged.subscribe(endpoint.check_soon)
+    pods.endpoints.changing.subscribe(lambda _, pod: endpoint.check_soon() if pod.host_ports else None)
+    node.registered.subscribe(endpoint.on_registered)
+    node.nodes_changed.subscribe(subsystem.feed)
+    return subsystem

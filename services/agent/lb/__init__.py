@@ -1,1 +1,0 @@
-"""Load-balances Services, and makes their addresses and names known."""

@@ -1,1 +1,0 @@
-"""Reports the node's traffic, events and connectivity."""

@@ -1,1 +1,0 @@
-"""Connects this node to other nodes, other clusters and outside networks."""

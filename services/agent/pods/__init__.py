@@ -1,1 +1,0 @@
-"""Connects the pods of this node."""

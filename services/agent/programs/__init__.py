@@ -1,0 +1,1 @@
+"""Separate programs that check a node, or remove state from it."""

@@ -1,1 +1,0 @@
-"""Enforces network policy, and encrypts traffic."""

@@ -1,0 +1,1 @@
+"""Tests of cilia.runtime.text."""
