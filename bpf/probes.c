@@ -1,6 +1,7 @@
 // SPDX-License-Identifier: (GPL-2.0-only OR BSD-2-Clause)
-/* Probes of optional kernel features (cilia/kernel/datapath/features.py). Each program is loaded alone and
- * run once, without being attached. The kernel has the feature if the program returns 1. */
+/* Probes of optional kernel features (cilia/kernel/datapath/features.py). Each program is loaded
+ * alone and run once, without being attached. The kernel has the feature if the program returns
+ * 1. */
 #include <linux/bpf.h>
 #include <linux/errno.h>
 #include <bpf/bpf_helpers.h>

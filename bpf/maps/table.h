@@ -1,6 +1,7 @@
 /* SPDX-License-Identifier: (GPL-2.0-only OR BSD-2-Clause) */
 /* Layout of a conntrack table: a hash table built from two BPF arrays. The programs (lib/table) and
- * the agent (cilia/kernel/datapath/native/table.c) search and change it concurrently, without locks.
+ * the agent (cilia/kernel/datapath/native/table.c) search and change it concurrently, without
+ * locks.
  *
  * The array NAME holds the slots. A slot is a key and its entry. The array NAME_index consists of
  * cache lines:

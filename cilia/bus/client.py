@@ -2,19 +2,21 @@
 
 import asyncio
 import logging
+import re
 from collections import deque
-from collections.abc import AsyncIterator, Awaitable, Callable, Mapping
+from collections.abc import AsyncIterator, Awaitable, Callable, Collection, Mapping, Sequence
 from contextlib import AsyncExitStack, asynccontextmanager
 from dataclasses import dataclass
 from typing import Final
 
 import msgspec
 import nats.errors
+from msgspec import NODEFAULT, Struct
+from msgspec.structs import fields
+from nats.aio.client import Client
 from nats.aio.msg import Msg
 from nats.aio.subscription import Subscription
 
-from cilia.bus.ignored import is_set
-from cilia.bus.inline import subscribe_inline
 from cilia.bus.link import Link
 from cilia.bus.payload import address, read_reply, require_fit, with_patience, with_trace
 from cilia.bus.refusals import Refusals
@@ -35,6 +37,7 @@ Deliver = Callable[[Msg], Awaitable[None]]
 _MAX_WARNINGS: Final = 256
 _CONNECTION_ERRORS: Final = (nats.errors.Error, ConnectionError, RuntimeError)
 """Errors of a broken connection. uvloop raises RuntimeError if the connection has just closed."""
+_UNUSED_QUEUE: Final = asyncio.Queue[Msg]()
 
 
 @dataclass(slots=True)
@@ -362,3 +365,52 @@ class Bus:
 def _log_failure(flush: "asyncio.Task[None]") -> None:
     if not flush.cancelled() and flush.exception():
         log.debug("failed to flush the NATS connection: %s", flush.exception())
+
+
+def is_set(request: Struct, path: str) -> bool:
+    """Return True if the field at a path of ``Reply.ignored`` differs from its default.
+
+    A client sends its newest fields even if they have their default. An older server ignores them
+    and still does what the client asked for.
+    """
+    return _is_set(request, re.findall(r"[^.\[\]]+", path))
+
+
+def _is_set(value: object, steps: Sequence[str]) -> bool:
+    if not steps:
+        return False
+    step, *rest = steps
+    if isinstance(value, Struct):
+        for index, field in enumerate(fields(value)):
+            if step in (field.encode_name, str(index)):
+                inner = getattr(value, field.name)
+                default = field.default if field.default_factory is NODEFAULT else field.default_factory()
+                return _is_set(inner, rest) if rest else bool(inner != default)
+    elif isinstance(value, Collection) and not isinstance(value, str):
+        items = value.values() if isinstance(value, Mapping) else value
+        return any(_is_set(item, rest) for index, item in enumerate(items) if step in ("*", str(index)))
+    return False
+
+
+# NATS subscriptions that need little memory, because an agent may have thousands of them.
+#
+# nats-py creates a task and a queue (5 kB) for each subscription with a callback. These
+# subscriptions act as futures instead, so the task that reads the connection passes each message
+# directly to ``set_result``.
+
+
+@dataclass(frozen=True, slots=True)
+class _Receiver:
+    """Acts as a future that accepts any number of results."""
+
+    set_result: Callable[[Msg], None]
+
+    def cancelled(self) -> bool:
+        return False
+
+
+async def subscribe_inline(client: Client, subject: str, deliver: Callable[[Msg], None]) -> Subscription:
+    """Subscribe without a task or a queue."""
+    subscription = await client.subscribe(subject, future=_Receiver(deliver))
+    subscription._pending_queue = _UNUSED_QUEUE
+    return subscription

@@ -3,6 +3,7 @@
 import asyncio
 import random
 import ssl
+from collections import deque
 from collections.abc import Callable
 from contextlib import suppress
 from pathlib import Path
@@ -14,7 +15,6 @@ from nats.aio.msg import Msg
 from nats.js.api import Header
 from nats.protocol.parser import PERMISSIONS_ERR
 
-from cilia.bus.spread import ReconnectSpread
 from cilia.runtime.concurrency.cancellation import cancellable
 from cilia.runtime.concurrency.lease_timing import wait_for_tick
 from cilia.runtime.errors import Unavailable
@@ -23,6 +23,10 @@ from cilia.runtime.net.tls import Credentials, TlsFiles
 
 FAREWELL_SECONDS: Final = 1.0
 MAX_HANDSHAKE_SECONDS: Final = 8.0
+SECONDS_PER_NODE: Final = 0.001
+MAX_SECONDS: Final = 60.0
+MAX_DOUBLINGS: Final = 4
+RECENT_SECONDS: Final = 120.0
 
 
 class Link(Client):  # type: ignore[misc]
@@ -225,3 +229,24 @@ def _describe_handshake(error: Exception) -> str:
     if "authorization violation" in str(error).lower():
         return "permission denied: the server has no user for these credentials (Authorization Violation)"
     return describe_failure(error)
+
+
+class ReconnectSpread:
+    """Each recent handshake doubles the spread. Attempts on a server that is down do not.
+
+    A server that gets all agents' handshakes and subscriptions at once answers pings too late. The
+    agents then disconnect and begin again, so the overload lasts unless they slow down. Ordinary
+    backoff does not slow them, because each successful handshake resets it.
+    """
+
+    def __init__(self) -> None:
+        self._handshakes = deque[float](maxlen=MAX_DOUBLINGS)
+
+    def note_handshake(self, now: float) -> None:
+        """Record a handshake, whatever its outcome."""
+        self._handshakes.append(now)
+
+    def seconds(self, nodes: int, now: float) -> float:
+        """Return the maximum random delay before the next attempt."""
+        recent = sum(now - each < RECENT_SECONDS for each in self._handshakes)
+        return min((nodes << recent) * SECONDS_PER_NODE, MAX_SECONDS)

@@ -15,10 +15,10 @@ from typing import Final, TypeVar
 from msgspec.structs import replace
 
 from cilia.bus import Bus, BusConfig, connect_bus
-from cilia.client.documents import split_by_owner
 from cilia.client.session import CHANGE_SECONDS
 from cilia.contracts.calls import Call
 from cilia.contracts.flow_events import Flow, FlowFilter, ObserveFlows
+from cilia.contracts.kinds import KINDS, kind_of
 from cilia.contracts.loadbalancer import LOADBALANCER_APPLY, ApplyServices, ServicesChanged
 from cilia.contracts.messages import ProblemCode
 from cilia.contracts.policies import POLICY_APPLY, ApplyPolicies, PoliciesChanged, PolicyChange
@@ -26,6 +26,9 @@ from cilia.contracts.realisation import LOADBALANCER_WAIT, POLICY_WAIT, SERVICE_
 from cilia.contracts.watches import Item, Update, Watch
 from cilia.flows.relay.live import observe
 from cilia.flows.selection import Selection, size_problem
+from cilia.manifests.documents import Field
+from cilia.model.balancing.manifests import ServiceManifests
+from cilia.model.policy.language.manifests import Manifests, PolicyManifests
 from cilia.runtime.concurrency.backoff import Backoff
 from cilia.runtime.errors import BadConfig, BadInput, Failure, Refused, Unavailable
 from cilia.runtime.net.identify import identify
@@ -234,3 +237,36 @@ async def connect(
 def _require_temporary(error: Refused | Unavailable) -> None:
     if isinstance(error, Refused) and error.problem.code not in _TEMPORARY:
         raise error
+
+
+class _Documents(Manifests[str]):
+    noun = "Cilia object"
+    kinds = KINDS
+
+    def parse(self, at: Field) -> tuple[str, str]:
+        is_policy = at.mapping().require("kind").one_of(tuple(KINDS)) in PolicyManifests.kinds
+        reader: PolicyManifests | ServiceManifests = (PolicyManifests if is_policy else ServiceManifests)(
+            self.namespace
+        )
+        key, parsed = reader.parse(at)
+        return key, parsed.document
+
+    def is_foreign(self, kind: str) -> bool:
+        return False
+
+
+def split_by_owner(text: str, namespace: str) -> dict[str, str]:
+    """Return a ``List`` in JSON for each component that stores some of the text's objects.
+
+    Raises:
+        BadInput: The text has no object, or an object is invalid or of an unknown kind.
+    """
+    found, owned = _Documents(namespace), dict[str, list[str]]()
+    found.read("text", text)
+    if found.errors or not found.objects:
+        raise BadInput("apply", "; ".join(map(str, found.errors)) or "the text has no objects")
+    for warning in found.warnings:
+        log.warning("%s", warning)
+    for key, document in found.objects.items():
+        owned.setdefault(KINDS[kind_of(key)].owner, []).append(document)
+    return {owner: f'{{"kind":"List","items":[{",".join(documents)}]}}' for owner, documents in owned.items()}

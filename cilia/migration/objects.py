@@ -15,7 +15,6 @@ from cilia.manifests.documents import Field, describe_enforced_part
 from cilia.manifests.errors import BadPolicy
 from cilia.migration import node_config
 from cilia.migration.annotations import Result, check_annotations
-from cilia.migration.egress import check_egress_policy
 from cilia.migration.fields import child, list_at, source_of, subject_of, text_at, walk
 from cilia.migration.gateways import is_gateway_object
 from cilia.migration.kinds import check_unparsed, group_of
@@ -173,3 +172,18 @@ def _classify_warning(text: str, at: Field) -> Result:
         return Support.DIFFERENT, text, at
     is_same = any(each in text for each in (" has no value (null) ", " is empty, so ", " never matches, because "))
     return Support.UNCHANGED if is_same else Support.UNSUPPORTED, text, at
+
+
+def check_egress_policy(at: Field, spec: EgressPolicySpec) -> Iterator[Result]:
+    """Yield the differences. A warning of the parser is one only if it names Cilium."""
+    policy = spec.policy
+    yield from ((Support.UNSUPPORTED if "; Cilium " in text else Support.UNCHANGED, text, at) for text in spec.warnings)
+    if not all(each.addresses for each in policy.groups):
+        text = "if several nodes match, the others stand by with their own addresses; the destination must accept those"
+        yield Support.DIFFERENT, text, at
+    if len(policy.groups) > 1:
+        text = "a pod may get another of the egressGateways than in Cilium, and uses the others if that one fails"
+        yield Support.DIFFERENT, text, child(at, "spec", "egressGateways")
+    if policy.excluded:
+        text = "excludedCIDRs limit only this policy, so another policy for the same pods may still cover them"
+        yield Support.DIFFERENT, text, child(at, "spec", "excludedCIDRs")

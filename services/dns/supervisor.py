@@ -3,19 +3,31 @@
 The agent enables a role (the TCP proxy or the name resolver) by writing its settings file.
 """
 
+import asyncio
+import fcntl
+import gc
 import logging
+import mmap
+import os
 import resource
+import signal
+import socket
 import time
-from collections.abc import Mapping
-from contextlib import closing
+from collections.abc import Callable, Iterable, Mapping
+from contextlib import closing, suppress
 from dataclasses import dataclass
 from pathlib import Path
-from typing import Final
+from typing import Final, NoReturn
 
+import uvloop
+
+from cilia.model.dns.files import STATUS_SOCKET
 from cilia.runtime.errors import Failure
-from services.dns.control import Control
+from cilia.runtime.net.netns import enter
+from cilia.runtime.net.readiness import readable
+from cilia.runtime.process.lifecycle import stop_on_signals, supervise
+from services.dns.privileges import drop_capabilities, end_with_parent
 from services.dns.role import Role
-from services.dns.worker import HEARTBEAT_SECONDS, Worker
 
 log = logging.getLogger(__name__)
 
@@ -23,6 +35,118 @@ RETRY_SECONDS: Final = 1.0
 """Delay after a worker has failed. A worker that was killed is replaced at once."""
 FAILURE_SECONDS: Final = 10.0
 """Time for which the status shows a worker's failure."""
+HEARTBEAT_SECONDS: Final = 1.0
+MAX_MISSED_BEATS: Final = 5
+
+
+class Worker:
+    """The supervisor's handle of a worker.
+
+    Args:
+        close_others: Closes the inherited descriptors that do not belong to the role.
+    """
+
+    def __init__(self, role: Role, close_others: Callable[[], None]) -> None:
+        self._missed = mmap.mmap(-1, 1)  # shared: the supervisor counts up, and the worker resets
+        self._checked = time.monotonic()
+        parent = os.getpid()
+        gc.freeze()  # the collector would otherwise copy the pages that both processes share
+        signal.pthread_sigmask(signal.SIG_BLOCK, [signal.SIGTERM])  # the inherited handler would swallow it
+        try:
+            self.pid = os.fork()
+            if not self.pid:
+                self._run(role, close_others, parent)
+        finally:
+            signal.pthread_sigmask(signal.SIG_UNBLOCK, [signal.SIGTERM])
+
+    def poll(self) -> int | None:
+        """Reap the worker and return its exit code, or None while it runs. Kill it if it hangs."""
+        pid, status = os.waitpid(self.pid, os.WNOHANG)
+        if pid:
+            return os.waitstatus_to_exitcode(status)
+        if self._missed[0] > MAX_MISSED_BEATS:
+            log.error("killing a DNS worker process that does not respond", extra={"pid": self.pid})
+            os.kill(self.pid, signal.SIGKILL)
+        elif time.monotonic() - self._checked >= HEARTBEAT_SECONDS:
+            self._checked = time.monotonic()
+            self._missed[0] += 1
+        return None
+
+    def stop(self) -> None:
+        """Ask the worker to end. Its heartbeat stops, so the watchdog limits the time it takes."""
+        os.kill(self.pid, signal.SIGTERM)
+
+    def _run(self, role: Role, close_others: Callable[[], None], parent: int) -> NoReturn:
+        try:
+            signal.signal(signal.SIGTERM, signal.SIG_DFL)
+            signal.pthread_sigmask(signal.SIG_UNBLOCK, [signal.SIGTERM])
+            close_others()
+            if role.netns:
+                enter(role.netns)
+            drop_capabilities(role.capabilities)
+            end_with_parent(parent)
+            uvloop.run(self._serve(role))
+            os._exit(0)
+        except Exception:
+            log.exception("the DNS worker process configured by %s failed", role.path.name)
+        finally:
+            os._exit(1)  # never return into the supervisor's code
+
+    async def _serve(self, role: Role) -> None:
+        async with stop_on_signals(signal.SIGTERM) as stop:
+            await supervise({role.path.stem: role.serve, "heartbeat": self._send_heartbeats}, stop=stop)
+
+    async def _send_heartbeats(self) -> None:
+        while True:
+            self._missed[0] = 0
+            await asyncio.sleep(HEARTBEAT_SECONDS)
+
+
+class Control:
+    """Locks the directory and waits for events.
+
+    Raises:
+        Failure: The directory cannot be used, or another process has locked it.
+    """
+
+    def __init__(self, directory: Path) -> None:
+        self.is_stopping = False
+        try:
+            self._directory = os.open(directory, os.O_RDONLY | os.O_DIRECTORY)
+            fcntl.flock(self._directory, fcntl.LOCK_EX | fcntl.LOCK_NB)
+            (directory / STATUS_SOCKET).unlink(missing_ok=True)
+            short_path = f"/proc/self/fd/{self._directory}/{STATUS_SOCKET}"  # at most 107 bytes
+            self._status = socket.socket(socket.AF_UNIX, socket.SOCK_STREAM | socket.SOCK_NONBLOCK)
+            self._status.bind(short_path)
+            self._status.listen()
+        except BlockingIOError:
+            raise Failure(f"directory = '{directory}': another cilia-dns already uses it") from None
+        except OSError as error:
+            advice = "run as root, on the subdirectory 'dns' that the agent creates in its state_directory"
+            raise Failure(f"directory = '{directory}': {error.strerror}; {advice}") from error
+        self._signals, self._signals_writer = os.pipe2(os.O_NONBLOCK | os.O_CLOEXEC)
+        signal.set_wakeup_fd(self._signals_writer, warn_on_full_buffer=False)
+        for number in (signal.SIGTERM, signal.SIGINT, signal.SIGCHLD, signal.SIGIO):
+            signal.signal(number, self._on_signal)
+        with suppress(OSError):  # without dnotify, the next round sees the change
+            fcntl.fcntl(self._directory, fcntl.F_NOTIFY, fcntl.DN_CREATE | fcntl.DN_DELETE | fcntl.DN_MULTISHOT)
+
+    def wait(self, timeout_seconds: float, problems: Iterable[str]) -> None:
+        """Wait for one event. Answer a status request with ``problems``."""
+        if self._signals in readable([self._signals, self._status.fileno()], timeout_seconds):
+            os.read(self._signals, 4096)
+        with suppress(OSError), self._status.accept()[0] as client:
+            client.send("\n".join(problems).encode(errors="replace"), socket.MSG_DONTWAIT)
+
+    def close(self) -> None:
+        """Close this process's descriptors. In a worker, that leaves the supervisor's lock."""
+        signal.set_wakeup_fd(-1)
+        self._status.close()
+        for descriptor in (self._directory, self._signals, self._signals_writer):
+            os.close(descriptor)
+
+    def _on_signal(self, number: int, _frame: object) -> None:
+        self.is_stopping |= number in (signal.SIGTERM, signal.SIGINT)
 
 
 @dataclass(slots=True)

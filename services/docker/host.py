@@ -2,18 +2,26 @@
 
 import asyncio
 import errno
+import os
 import socket
-from collections.abc import Collection, Iterator, Mapping
+from collections.abc import Collection, Container, Iterable, Iterator, Mapping
 from dataclasses import dataclass, field
 from ipaddress import ip_address
 from pathlib import Path
+from typing import Final
+
+import msgspec
+from pyroute2 import IPRoute, NetlinkError
 
 from cilia.contracts.docker import PublishedPort
 from cilia.runtime.errors import BadInput
+from cilia.runtime.files.disk import read_or_set_aside, replace_file
 from services.docker.desired import Port
-from services.docker.port_choices import PortChoices
 from services.docker.proxy import Forwarding, forward_port
-from services.docker.routes import sync_routes
+
+_Choices = dict[str, dict[str, int]]
+PROTOCOL: Final = 203
+"""Marks the driver's routes: ``ip route show proto 203``."""
 
 
 @dataclass(slots=True)
@@ -111,3 +119,75 @@ def _bypasses_policy(port: Port, node_address: str) -> bool:
         except OSError as error:
             return error.errno != errno.EADDRNOTAVAIL
     return True
+
+
+# Remembers the host ports that the driver chose, because Docker cannot store them.
+
+
+class PortChoices:
+    """The chosen ports by container ID, kept in ``file`` if there is one."""
+
+    def __init__(self, file: Path | None = None) -> None:
+        self._file = file
+        self._chosen: _Choices = (
+            read_or_set_aside(file, msgspec.json.Decoder(_Choices).decode) if file else None
+        ) or {}
+
+    def candidates(self, container_id: str, port: Port) -> Iterable[int]:
+        """Return the host ports to try, the previous choice first. For 0, the kernel chooses."""
+        previous = self._chosen.get(container_id, {}).get(_key(port), 0)
+        allowed = range(port.port, max(port.port, port.last) + 1)
+        return (previous, *allowed) if 0 < previous <= 0xFFFF else allowed
+
+    def record(self, container_id: str, port: Port, chosen: int) -> None:
+        """Store a choice, unless the user has fixed the port.
+
+        Raises:
+            OSError: The file cannot be written.
+        """
+        if port.last or not port.port:
+            self._save(self._chosen | {container_id: self._chosen.get(container_id, {}) | {_key(port): chosen}})
+
+    def forget(self, container_ids: Container[str]) -> None:
+        """Drop the choices of removed containers. The next :meth:`record` updates the file."""
+        self._chosen = {key: each for key, each in self._chosen.items() if key not in container_ids}
+
+    @property
+    def containers(self) -> set[str]:
+        """The IDs of the containers that have chosen ports."""
+        return set(self._chosen)
+
+    def _save(self, chosen: _Choices) -> None:
+        if self._file and chosen != self._chosen:
+            replace_file(self._file, msgspec.json.encode(chosen))
+        self._chosen = chosen
+
+
+def _key(port: Port) -> str:
+    return f"{port}>{port.target}"
+
+
+def sync_routes(wanted: Mapping[str, str], *, prune: bool) -> dict[str, str]:
+    """Route each container's address through its node's address. Blocks.
+
+    Args:
+        prune: Also delete the driver's other routes.
+
+    Returns:
+        The reason for each address that could not be routed.
+    """
+    failures = {}
+    with IPRoute() as netlink:
+        own = {each.get("address") for each in netlink.get_addr(family=socket.AF_INET)}
+        routes = netlink.route("dump", family=socket.AF_INET, proto=PROTOCOL)
+        present = {each.get("dst"): each.get("gateway") for each in routes}
+        changes = [("del", *route) for route in present.items() if prune and route[0] not in wanted]
+        # If this host is the node, its agent has added the route.
+        changes += [("replace", *route) for route in wanted.items() - present.items() if route[1] not in own]
+        for action, address, gateway in changes:
+            try:
+                netlink.route(action, dst=f"{address}/32", gateway=gateway, proto=PROTOCOL)
+            except NetlinkError as error:
+                if error.code != errno.ESRCH:
+                    failures[address] = f"cannot route {address} through {gateway}: {os.strerror(error.code)}"
+    return failures

@@ -5,6 +5,7 @@ from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass
 from functools import lru_cache
 from ipaddress import AddressValueError, IPv4Address, IPv6Address
+from operator import attrgetter
 from typing import Final
 
 import msgspec
@@ -19,6 +20,7 @@ from cilia.contracts.identity_service import (
     AllocateIdentity,
     AllocatePrefixes,
     CheckOwners,
+    EndpointSearch,
     LocatePods,
     OwnersChanged,
     PodsLocated,
@@ -58,7 +60,7 @@ from cilia.contracts.node_addresses import Criterion
 from cilia.contracts.pod_names import MAX_NAMES, NAME_IN_WORDS, find_membership_problem, is_dns_name
 from cilia.contracts.tables import NOBODY, Endpoint
 from cilia.model.label_filter import LabelFilter
-from cilia.runtime.concurrency.time_slice import run_sliced
+from cilia.runtime.concurrency.time_slice import Steps, run_sliced
 from cilia.runtime.errors import Unavailable
 from cilia.store.kvstore import Etcd, Op, Txn, put
 from cilia.store.replica.barrier import Barrier
@@ -66,11 +68,11 @@ from services.identity.address_labels import prefix_labels
 from services.identity.address_writer import reserve_criteria
 from services.identity.allocator import Allocator
 from services.identity.cache import IdentityCache
+from services.identity.endpoints import EndpointIndex
 from services.identity.errors import BadField
 from services.identity.member import Blocks, Member
 from services.identity.numbers import reserved_identity
 from services.identity.recovery import delay_during_recovery, delay_until_registered
-from services.identity.search import search_endpoints
 
 WORKLOAD_SOURCES: Final = frozenset({DEFAULT_SOURCE, "container"})
 """The label sources that a workload's own labels and its namespace's labels may have."""
@@ -79,6 +81,11 @@ MAX_NAMED_PORTS: Final = 256
 """Maximum number of named ports of a pod."""
 
 WORKLOAD_RESERVED: Final = frozenset({Reserved.INIT.label, Reserved.HEALTH.label})
+PAGE_BYTES: Final = 400_000
+MAX_MATCHES: Final = 20_000
+"""Number of matches above which the caller reads the table, because each page searches again."""
+ROWS_PER_STEP: Final = 1000
+_SORT_KEY: Final = attrgetter("node", "id")
 
 
 @dataclass(frozen=True, slots=True)
@@ -355,3 +362,23 @@ def check_endpoint(row: Endpoint) -> None:
             kind(address)
         except AddressValueError as error:
             raise BadField(f"endpoint.{field}", address, str(error)) from error
+
+
+# Finds endpoints by namespace and name, so that the CLI need not download them all.
+
+
+def search_endpoints(index: EndpointIndex, search: EndpointSearch) -> Steps[PodsLocated]:
+    """Return one page of the matching endpoints, ordered by node and ID."""
+    rows, found = index.in_namespace(search.namespace), list[Endpoint]()
+    for first in range(0, len(rows), ROWS_PER_STEP):
+        found += filter(search.matches, rows[first : first + ROWS_PER_STEP])
+        if len(found) > MAX_MATCHES:
+            return PodsLocated(())
+        yield
+    found.sort(key=_SORT_KEY)
+    size = 0
+    for count, row in enumerate(found):
+        if size > PAGE_BYTES:
+            return PodsLocated(tuple(found[:count]), total=index.count, has_more=True)
+        size += len(msgspec.json.encode(row))
+    return PodsLocated(tuple(found), total=index.count)

@@ -6,12 +6,13 @@ etcd is written only when a node's heartbeats stop or resume.
 import asyncio
 import logging
 import time
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Container, Iterable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field
 from typing import Final, assert_never
 
 import msgspec
+from msgspec import Raw
 
 from cilia.bus import Bus
 from cilia.bus.rpc.calls import Calls, serve_alone
@@ -20,7 +21,7 @@ from cilia.contracts.ids import Incarnation, NodeName, history_of
 from cilia.contracts.ipam import IPAM_HEARTBEAT, Heartbeat
 from cilia.contracts.keys import Keys
 from cilia.contracts.messages import Empty
-from cilia.contracts.summaries import IPAM_SUMMARIES, ListSummaries, SummaryPage
+from cilia.contracts.summaries import IPAM_SUMMARIES, MAX_SUMMARY_BYTES, ListSummaries, SummarizedCall, SummaryPage
 from cilia.contracts.tables import Staleness
 from cilia.runtime.diagnostics.metrics import counter
 from cilia.runtime.errors import NotRegistered, Refused, Unavailable
@@ -28,7 +29,6 @@ from cilia.store.kvstore import Compare, Etcd, Txn, absent, delete, present, put
 from services.ipam.cache import IpamCache
 from services.ipam.liveness import ClearStale, Liveness, MarkStale, RemoveDead
 from services.ipam.removal import NodeRemover
-from services.ipam.summaries import Summaries
 
 log = logging.getLogger(__name__)
 
@@ -36,6 +36,58 @@ CONCURRENCY: Final = 4096
 """Maximum number of concurrent heartbeats. After a bus outage, all agents send one at once."""
 MARKS_PER_BATCH: Final = 128
 """Number of stale marks that are written or deleted per batch. Thousands would block the loop."""
+OVERDUE_FRACTION: Final = 0.4
+"""Share of ``stale_seconds`` after which a heartbeat is overdue. Agents send one every third."""
+PAGE_BYTES: Final = 512 << 10
+"""Half of the default ``max_payload`` of NATS."""
+
+
+# Caches the status summaries in agents' heartbeats, so that clients need not query every node.
+#
+# The summaries are kept only in the leader's memory, and are dropped when the leader changes.
+
+
+class Summaries:
+    """The latest summaries of each node. Times are seconds of a monotonic clock."""
+
+    def __init__(self, stale_seconds: float, now: float) -> None:
+        self._overdue_seconds = stale_seconds * OVERDUE_FRACTION
+        self._started = now
+        self._received: dict[NodeName, float] = {}
+        self._by_call = {call: dict[NodeName, Raw]() for call in SummarizedCall}
+
+    def store(self, node: NodeName, summaries: Mapping[str, Raw], now: float) -> None:
+        """Replace a node's summaries with those of a heartbeat."""
+        self._received[node] = now
+        for call, kept in self._by_call.items():
+            if call in summaries and len(summaries[call]) <= MAX_SUMMARY_BYTES:
+                kept[node] = summaries[call].copy()  # the original keeps the whole message alive
+            else:
+                kept.pop(node, None)
+
+    def forget(self, node: NodeName) -> None:
+        """Drop the state of a removed node."""
+        self._received.pop(node, None)
+        for kept in self._by_call.values():
+            kept.pop(node, None)
+
+    def page(
+        self, request: ListSummaries, *, nodes: Iterable[NodeName], stale: Container[NodeName], now: float
+    ) -> SummaryPage:
+        """Return one page. A stale node is overdue until this leader gets a heartbeat from it."""
+        kept, size = self._by_call[request.call], 0
+        found, overdue = dict[NodeName, Raw](), list[NodeName]()
+        for node in sorted(node for node in nodes if node > request.after):
+            is_late = now - self._received.get(node, self._started) > self._overdue_seconds
+            if is_late or (node in stale and node not in self._received):
+                overdue.append(node)
+            elif node in kept:
+                found[node] = kept[node]
+                size += len(kept[node])
+            size += len(node)
+            if size >= PAGE_BYTES:
+                return SummaryPage(found, tuple(overdue), node)
+        return SummaryPage(found, tuple(overdue))
 
 
 @dataclass(slots=True)

@@ -7,8 +7,11 @@ from dataclasses import dataclass
 from ipaddress import ip_address, ip_network
 from typing import Final
 
+import msgspec
+
 from cilia.bus.rpc.calls import Calls
 from cilia.contracts import ipam
+from cilia.contracts.ids import Revision
 from cilia.contracts.ipam import (
     MAX_NODE_ADDRESSES,
     DrainNode,
@@ -22,14 +25,17 @@ from cilia.contracts.ipam import (
     TellAddresses,
     UnregisterNode,
 )
+from cilia.contracts.keys import Keys
 from cilia.contracts.labels import NODE, BadLabel, node
-from cilia.contracts.messages import Empty, Revised
+from cilia.contracts.messages import Empty, Problem, ProblemCode, Revised
 from cilia.contracts.names import LABEL_IN_WORDS, is_label, is_subdomain, node_name
+from cilia.contracts.node_labels import NodeLabels
+from cilia.runtime.errors import Refused
+from cilia.store.kvstore import Etcd, Txn, absent, delete, get, present, put, unchanged
 from services.ipam.encryption.recovery import Recovery
 from services.ipam.encryption.store import PlanStore
-from services.ipam.errors import BadField, NodeConflict
+from services.ipam.errors import BadField, NodeConflict, NoSuchNode
 from services.ipam.grants import BlockAllocator, Registration
-from services.ipam.labels import store_labels
 from services.ipam.removal import NodeRemover
 from services.ipam.usage import pool_usages
 
@@ -191,3 +197,27 @@ def _check_address(field: str, text: str, *, version: int | None = None) -> None
 def _check_no_zone(field: str, text: str) -> None:
     if "%" in text:  # the ipaddress module accepts any zone, but sockets on other nodes would fail
         raise BadField(field, text, "must not have an IPv6 zone")
+
+
+async def store_labels(etcd: Etcd, keys: Keys, request: LabelNode) -> Revision:
+    """Replace the labels of a registered node, or delete those of a removed node.
+
+    Raises:
+        NoSuchNode: The request has labels for a node that is not registered.
+        Refused: The request is based on outdated state.
+    """
+    key, row = keys.node_labels + request.node, keys.node(request.node)
+    is_current = unchanged(key, request.based_on) if request.based_on else absent(key)
+    if request.labels is None:
+        value, condition, change = None, absent(row), delete(key)
+    else:
+        labels = NodeLabels(request.labels, request.external_ips, request.is_departing)
+        value = msgspec.json.encode(labels, order="deterministic")
+        condition, change = present(row), put(key, value)
+    outcome = await etcd.txn(Txn((is_current, condition), (change,), (get(key), get(row))))
+    if outcome.succeeded or outcome.value(key) == value:
+        return Revision(outcome.revision)
+    if value is not None and outcome.value(row) is None:
+        raise NoSuchNode(request.node)
+    text = f"node {request.node!r} or its labels changed after revision {request.based_on}; read them again"
+    raise Refused(Problem(ProblemCode.CONFLICT, text, field="based_on", value=str(request.based_on)))

@@ -3,9 +3,10 @@
 It holds this cluster's state, the list of connected clusters, and the data imported from them.
 """
 
+from collections import Counter
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from itertools import chain
-from typing import NamedTuple, Self, TypeVar
+from typing import Any, NamedTuple, Self, TypeVar
 
 import msgspec
 
@@ -13,19 +14,20 @@ from cilia.contracts.encryption import Plan, Progress
 from cilia.contracts.identities import Numbering
 from cilia.contracts.ids import Identity, NodeName, Revision
 from cilia.contracts.keys import Keys
-from cilia.contracts.mesh import MAX_GATEWAYS, Gateways, Remote, cluster_of
+from cilia.contracts.mesh import CLUSTERS, MAX_GATEWAYS, REMOTE_NODES, Cluster, Gateways, Membership, Remote, cluster_of
 from cilia.contracts.tables import Node, Pool
 from cilia.model.mesh.conflicts import clash
 from cilia.runtime.concurrency.notify import Broadcast
 from cilia.runtime.concurrency.split_dict import SplitDict
+from cilia.store.replica.cache import RowChange
 from cilia.store.replica.live_rows import LiveRows
-from services.mesh.clusters import Change, ClusterRows
 from services.mesh.config import Config
 from services.mesh.exports.selection import ExportSelection
 from services.mesh.membership import LocalMembership
 from services.mesh.removal import imported_prefixes
 
 T = TypeVar("T")
+Change = RowChange[Any, Any]
 
 
 class Connection(NamedTuple):
@@ -218,3 +220,46 @@ class MeshCache:
 
 def _decode(value: bytes | None, kind: type[T]) -> T | None:
     return None if value is None else msgspec.json.decode(value, type=kind)
+
+
+class ClusterRows:
+    """The most recently published state of the tables ``clusters`` and ``remote-nodes``.
+
+    These are the tables ``clusters`` and ``remote-nodes``. A cluster's entry is published only if
+    it has changed, because every agent receives the update.
+    """
+
+    def __init__(self) -> None:
+        self._rows: dict[str, Cluster] = {}
+        self._nodes: set[NodeName] = set()
+        self.sizes: Counter[str] = Counter()
+        """Remote cluster -> number of its nodes."""
+
+    def set_node(self, name: NodeName, node: Node | None) -> Change:
+        """Store or delete (None) a remote node, and return the row change."""
+        self.sizes[cluster_of(name)] += (node is not None) - (name in self._nodes)
+        if node is None:
+            self._nodes.discard(name)
+        else:
+            self._nodes.add(name)
+        return RowChange(REMOTE_NODES, name, node)
+
+    def set_cluster(self, name: str, claims: Membership | None, nodes: int, *, is_local: bool) -> Iterator[Change]:
+        """Store or delete (None) a cluster, and yield a row change if its row differs."""
+        row = None if claims is None else _row(name, claims, nodes, is_local=is_local)
+        if self._rows.pop(name, None) != row:
+            yield RowChange(CLUSTERS, name, row)
+        if row is not None:
+            self._rows[name] = row
+
+
+def _row(name: str, claims: Membership, nodes: int, *, is_local: bool) -> Cluster:
+    return Cluster(
+        name=name,
+        cluster_id=claims.numbering.cluster_id,
+        cluster_id_bits=claims.numbering.cluster_id_bits,
+        pod_networks=claims.pod_networks,
+        is_local=is_local,
+        scale=nodes and 1 << (nodes - 1).bit_length(),
+        node_networks=claims.node_networks,
+    )

@@ -5,20 +5,28 @@ that the agent writes.
 import asyncio
 import logging
 import time
+from collections import Counter
+from collections.abc import Iterable, Mapping
 from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
+import msgspec
+
+from cilia.abi.enums import ProxyRule
+from cilia.abi.structs import Move, MoveKey
 from cilia.envoy.processes import LOOKUP_PIN
 from cilia.kernel.datapath.errors import DatapathError
-from cilia.model.http.files import SYNC_SECONDS, ProxySettings, ProxyState, ProxyStatus
+from cilia.model.http.files import STATE_FILE, SYNC_SECONDS, ProxySettings, ProxyState, ProxyStatus
 from cilia.runtime.concurrency.notify import Broadcast, Wakeup
+from cilia.runtime.files.disk import replace_file
 from services.proxy.access_pipe import AccessPipe
 from services.proxy.fleet import EnvoyFleet
 from services.proxy.limiter import Limiter
+from services.proxy.move_table import base_listener_id
 from services.proxy.moves import ConnectionMoves
-from services.proxy.retirement import IdleListenerScanner
-from services.proxy.state import StateFile
+from services.proxy.process import EnvoyProcess
+from services.proxy.revocation import listener_of
 from services.proxy.steering import Steering
 
 log = logging.getLogger(__name__)
@@ -27,6 +35,10 @@ CHECK_SECONDS: Final = 1.0
 FIRST_POLL_SECONDS: Final = 0.001
 """First wait for a socket, because Envoy does not announce that a listener has opened."""
 EXIT_SECONDS: Final = 5.0
+SCAN_SECONDS: Final = 30.0
+"""Minimum time between two scans for a listener, because a scan copies every socket of Envoy."""
+COPY_FILE: Final = "last-good.json"
+_ERRORS: Final = (OSError, ValueError, msgspec.DecodeError)
 
 
 class Supervisor:
@@ -218,3 +230,71 @@ class Supervisor:
             self._moves.table.delete(self._moves.table.entries)
         self.pipe.remove()
         self._file.remove_copy()
+
+
+class IdleListenerScanner:
+    """Scans Envoy's sockets, but only while a listener is retiring."""
+
+    def __init__(self) -> None:
+        self._next_scan = 0.0
+        self._scanned = frozenset[int]()
+
+    def find_idle(
+        self, retiring: tuple[int, ...], processes: Iterable[EnvoyProcess], now: float, *, moves: Mapping[MoveKey, Move]
+    ) -> frozenset[int]:
+        """Return the listeners without connections; none if no scan is due or the scan fails."""
+        if not retiring or (now < self._next_scan and self._scanned.issuperset(retiring)):
+            return frozenset()
+        self._next_scan, self._scanned = now + SCAN_SECONDS, frozenset(retiring)
+        try:
+            marks = {listener_of(each) for process in processes for each in process.tcp_sockets()}
+        except OSError:
+            return frozenset()
+        homes = {base_listener_id(each) for each in marks if each}
+        marks |= {move.listener for key, move in moves.items() if key.home in homes}
+        return frozenset(retiring) - {each & ~ProxyRule.AUDITED for each in marks if each}
+
+
+class StateFile:
+    """The last good state, and what is wrong with the present file."""
+
+    def __init__(self, directory: Path) -> None:
+        self.state: ProxyState | None = None
+        self.exists = True
+        self.problem = ""
+        self._path, self._copy = directory / STATE_FILE, directory / COPY_FILE
+        self._content: bytes | None = None
+        with suppress(*_ERRORS):
+            self.state = _decode(self._copy.read_bytes())
+
+    def refresh(self) -> None:
+        """Read the file. ``state`` remains the same object unless the content has changed."""
+        self.exists, self.problem = True, ""
+        try:
+            if (content := self._path.read_bytes()) != self._content:
+                self.state, self._content = _decode(content), content
+                self._save_copy(content)
+        except FileNotFoundError:
+            self.exists = False
+        except _ERRORS as error:
+            self.problem = f"failed to read {STATE_FILE}, so the previous rules still apply: {error}"
+
+    def remove_copy(self) -> None:
+        """Delete the copy, which contains secrets."""
+        with suppress(OSError):
+            self._copy.unlink()
+
+    def _save_copy(self, content: bytes) -> None:
+        self.remove_copy()  # an outdated copy could bring back rules that were withdrawn
+        try:
+            replace_file(self._copy, content)
+        except OSError as error:
+            log.warning("failed to save a backup of the proxy's rules to %s: %s", COPY_FILE, error)
+
+
+def _decode(content: bytes) -> ProxyState:
+    state = msgspec.json.decode(content, type=ProxyState)
+    for number, count in Counter(listener.id for listener in state.listeners).items():
+        if count > 1:
+            raise ValueError(f"listeners: the ID {number} occurs {count} times, but must be unique")
+    return state

@@ -5,8 +5,7 @@ from contextlib import closing
 import pytest
 
 from cilia.cli.localcluster.cluster import LocalCluster
-from cilia.cli.localcluster.demo.dns import look_up, serve_names
-from cilia.cli.localcluster.demo.names import HTTPS, connect
+from cilia.cli.localcluster.demo.names import HTTPS, connect, look_up, serve_names
 from laboratory.policies import Policies
 from laboratory.pool import Configuration
 from laboratory.wait import block_until

@@ -16,8 +16,7 @@ from services.kubernetes.api.errors import Rejected
 from services.kubernetes.api.resources import IMPORTED, Resource
 from services.kubernetes.api.writer import Writer
 from services.kubernetes.definitions.resources import DEFINITIONS, EDITION_LABEL
-from services.kubernetes.definitions.subsystem import register
-from services.kubernetes.definitions.upgrade import CILIUM_SCHEMA_LABEL
+from services.kubernetes.definitions.subsystem import CILIUM_SCHEMA_LABEL, register
 from tests.unit.kubernetes.definitions import corpus
 from tests.unit.kubernetes.definitions.corpus import Json
 

@@ -10,7 +10,7 @@ from hypothesis import strategies as st
 from cilia.contracts.services import MAGLEV_SIZES
 from cilia.kernel.datapath.maglev import client_hash, maglev_table
 from services.agent.base.address import parse_packed
-from services.agent.core.balancer.alias import RANDOM_RANGE, alias_columns
+from services.agent.core.balancer.desired import RANDOM_RANGE, alias_columns
 
 WEIGHTS = st.lists(st.integers(1, 0xFFFF), min_size=1, max_size=40)
 

@@ -11,7 +11,7 @@ from cilia.contracts.ids import Identity
 from cilia.contracts.labels import NAMESPACE, parse_labels, workload
 from cilia.contracts.layer7 import Layer7Rule
 from cilia.contracts.networks import ISOLATION, NETWORK_PREFIX, Isolation
-from cilia.model.policy.engine import peer_classes, selector_index, shared_specs
+from cilia.model.policy.engine import peer_classes, selector_index, shards
 from cilia.model.policy.engine.engine import Engine
 from cilia.model.policy.engine.events import EndpointsChanged, Event, IdentityPut, PolicyPut
 from cilia.model.policy.engine.rules import (
@@ -85,7 +85,7 @@ def test_layers_combine_into_the_flat_rows_and_do_not_depend_on_history(
     first: tuple[Event, ...], history: list[list[Event]], admit_host: bool, probes_pass: bool
 ) -> None:
     options = replace(base.OURS, admit_host=admit_host, probes_pass=probes_pass)
-    with patch.object(shared_specs, "MIN_SHARED_SUBJECTS", 2), patch.object(peer_classes, "MAX_COPIED_MEMBERS", 6):
+    with patch.object(shards, "MIN_SHARED_SUBJECTS", 2), patch.object(peer_classes, "MAX_COPIED_MEMBERS", 6):
         both, fresh, world = BothForms(options), Engine(options), base.World()
         both.apply([])
         for batch, later in zip((POPULATION, first, *history), (first, *history, ()), strict=True):

@@ -5,7 +5,7 @@ import json
 import msgspec
 
 from cilia.cli.commands.sysdump.collection import Collection
-from cilia.cli.commands.sysdump.gateways import collect_gateways
+from cilia.cli.commands.sysdump.sources import collect_gateways
 from cilia.client.session import Session
 from cilia.contracts.gateway_labels import replica_labels
 from cilia.contracts.keys import Keys

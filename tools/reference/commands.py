@@ -4,8 +4,7 @@ import argparse
 from collections.abc import Iterator
 from typing import Final
 
-from cilia.cli.commands.cli import build_parser
-from cilia.cli.commands.parser import GLOBAL_OPTIONS
+from cilia.cli.commands.cli import GLOBAL_OPTIONS, build_parser
 from tools.reference.markdown import escape, links, sentence, table
 
 _INTRODUCTION: Final = """\

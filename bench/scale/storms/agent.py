@@ -22,8 +22,7 @@ from bench.scale.storms.connection import Connection
 from bench.scale.storms.interests import ROOT, Interests
 from cilia.bus import BusConfig
 from cilia.bus.connection import PINGS, next_server
-from cilia.bus.link import MAX_HANDSHAKE_SECONDS
-from cilia.bus.spread import ReconnectSpread
+from cilia.bus.link import MAX_HANDSHAKE_SECONDS, ReconnectSpread
 from cilia.contracts.distribution import Beacon, SnapshotRequest
 from cilia.contracts.ids import Incarnation
 from cilia.contracts.ipam import RegisterNode

@@ -23,7 +23,7 @@ from bench.scale.simulated_agents import MODEL, SimulatedAgents
 from bench.scale.storms.agent import Agent, Shared
 from bench.scale.storms.interests import ROOT, interests_of
 from bench.scale.storms.witness import Witness
-from cilia.bus.spread import ReconnectSpread
+from cilia.bus.link import ReconnectSpread
 from cilia.cli.localcluster import processes
 from cilia.contracts.distribution import Beacon
 from cilia.runtime.concurrency.cancellation import cancel_all

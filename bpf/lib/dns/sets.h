@@ -48,8 +48,8 @@ static __always_inline __u32 set_of(__u64 hash, __u32 sets)
 	return (__u32)(mix_hash(hash, 0) >> 32) % sets;
 }
 
-/* Return the index of the set for `dns->address`. cilia/kernel/datapath/dns_cache.py computes the same
- * index. */
+/* Return the index of the set for `dns->address`. cilia/kernel/datapath/dns_cache.py computes the
+ * same index. */
 static __always_inline __u32 address_set_of(const struct dns_context *dns)
 {
 	return set_of(mix_address(0, &dns->address), dns->sizes.address_sets);

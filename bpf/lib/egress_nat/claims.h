@@ -1,7 +1,8 @@
 /* SPDX-License-Identifier: (GPL-2.0-only OR BSD-2-Clause) */
 /* Holds the floating addresses that the agent has won in the L2 election, also while no agent runs:
  * answers ARP and neighbour solicitations, confirms the claims to standbys, and yields to any other
- * claimant. All other frames go on to the agent's speaker (services/agent/features/egress/address). */
+ * claimant. All other frames go on to the agent's speaker
+ * (services/agent/features/egress/address). */
 #pragma once
 
 #include <linux/bpf.h>

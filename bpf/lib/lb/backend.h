@@ -51,7 +51,8 @@ static __always_inline bool take_random(struct lb_selection *selection)
 }
 
 /* Return the Maglev hash of a client, which is the same on every node and for every frontend. With
- * session affinity it omits the client's port. cilia/kernel/datapath/maglev.py computes the same hash. */
+ * session affinity it omits the client's port. cilia/kernel/datapath/maglev.py computes the same
+ * hash. */
 static __always_inline __u32 client_hash(const struct lb_selection *selection)
 {
 	__u64 hash = selection->frontend.affinity_seconds ? 0 : bpf_ntohs(selection->client_port);

@@ -5,14 +5,21 @@ bridge forwards from one trunk to another. There is therefore no loop, and remov
 not disconnect the others.
 """
 
+import socket
+import struct
+from array import array
 from collections.abc import Sequence
 from contextlib import suppress
+from enum import IntEnum
+from fcntl import ioctl
+from typing import Final
 
 from cilia.cli.localcluster.layout import UNDERLAY_IPV6_PREFIX, UNDERLAY_PREFIX, Layout, netns_path
 from cilia.cli.localcluster.namespaces import NetworkFailed, create_namespace, ip
-from cilia.cli.localcluster.offloads import configure_xdp_peer
 from cilia.cli.localcluster.state import UnderlayNode
 from cilia.runtime.net.netns import inside
+
+SIOCETHTOOL: Final = 0x8946
 
 
 def create_underlay(layout: Layout, nodes: Sequence[UnderlayNode], *, has_xdp: bool = False) -> None:
@@ -82,3 +89,30 @@ def prepare_for_xdp(layout: Layout, nodes: Sequence[UnderlayNode]) -> None:
     with inside(netns_path(layout.hub)):
         for node in nodes:
             configure_xdp_peer(f"to-{node.name}")
+
+
+# Turns offloads of network devices on or off in the current namespace, like ``ethtool -K``.
+
+
+class Offload(IntEnum):
+    """Offloads, by the commands of linux/ethtool.h that set them."""
+
+    TX_CHECKSUM = 0x17
+    GRO = 0x2C
+
+
+def set_offload(device: str, offload: Offload, *, is_on: bool) -> None:
+    """Turn an offload of a device on or off."""
+    value = array("I", (offload, is_on))
+    with socket.socket() as control:
+        ioctl(control, SIOCETHTOOL, struct.pack("16sP16x", device.encode(), value.buffer_info()[0]))
+
+
+def configure_xdp_peer(device: str) -> None:
+    """Configure a veth whose peer runs XDP.
+
+    GRO lets the veth receive the frames that XDP transmits. Checksum offload is turned off, so that
+    XDP sees complete checksums.
+    """
+    set_offload(device, Offload.GRO, is_on=True)
+    set_offload(device, Offload.TX_CHECKSUM, is_on=False)

@@ -1,9 +1,9 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* The CNI plugin. It forwards a container runtime's request to the node's agent
- * (services/agent/features/cni), and prints the agent's response. It handles VERSION and STATUS itself.
- * If the agent does not respond, the plugin saves a DEL on disk for the agent to execute later, and
- * fails all other commands. Podman also runs it as a hook, with the agent's socket as an argument
- * and a container's state on stdin.
+ * (services/agent/features/cni), and prints the agent's response. It handles VERSION and STATUS
+ * itself. If the agent does not respond, the plugin saves a DEL on disk for the agent to execute
+ * later, and fails all other commands. Podman also runs it as a hook, with the agent's socket as an
+ * argument and a container's state on stdin.
  *
  *	request   "<bytes of environment> <bytes of configuration>\n", then the CNI_* variables,
  *	          each terminated by NUL, then the unchanged configuration

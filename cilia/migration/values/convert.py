@@ -5,15 +5,14 @@ from collections.abc import Callable, Sequence
 from functools import partial
 from typing import Final
 
+from cilia.contracts.label_selectors import LabelSelector
 from cilia.contracts.migration import Support
 from cilia.manifests.documents import Field, Value
 from cilia.migration.parsed import parse_valid
 from cilia.migration.values.addresses import convert_addresses
-from cilia.migration.values.arguments import adopt_arguments
 from cilia.migration.values.conversion import Conversion
-from cilia.migration.values.dns import convert_dns
+from cilia.migration.values.dns import convert_dns, read_seconds
 from cilia.migration.values.dynamic_export import convert_dynamic_export
-from cilia.migration.values.encryption import ENABLED_KEY, convert_encryption
 from cilia.migration.values.explain import explain
 from cilia.migration.values.flow_export import convert_flow_export
 from cilia.migration.values.flow_metrics import convert_flow_metrics
@@ -29,7 +28,6 @@ from cilia.migration.values.implied import (
 from cilia.migration.values.metrics_tls import convert_metrics_tls
 from cilia.migration.values.pods import convert_pods
 from cilia.migration.values.readers import boolean, label_rules, matching, number, one_of, read_list
-from cilia.migration.values.unmanaged_pods import convert_unmanaged_pods
 from cilia.model.allocation.node_ipam import MAX_NODE_ADDRESSES
 from cilia.model.policy.language.parse import KINDS, parse_object
 
@@ -75,6 +73,21 @@ _KEY_MAPPING: Final[dict[str, tuple[str, Callable[[Value], object]]]] = {
     ),
 }
 """Cilium's key -> Cilia's key, and the reader that converts the value."""
+_FLAG: Final = re.compile(r"--([a-z][a-z0-9-]*)(?:[= ](.*))?", re.DOTALL)
+_API_SERVER: Final = {"KUBERNETES_SERVICE_HOST": "k8sServiceHost", "KUBERNETES_SERVICE_PORT": "k8sServicePort"}
+_OWN_FLAGS: Final = ("--config-dir=/tmp/cilium/config-map", "--debug=$(CILIUM_DEBUG)")
+_OWN_VARIABLES: Final = ("CILIUM_K8S_NAMESPACE", "CILIUM_CLUSTERMESH_CONFIG", "CILIUM_DEBUG")
+"""Cilium's chart always sets these."""
+ENABLED_KEY: Final = "encryption.enabled"
+_TYPES: Final = ("wireguard", "ipsec", "ztunnel")
+_WIREGUARD: Final = (
+    "WireGuard is always strict, needs UDP 51871 and 51872, and does not interoperate with Cilium's; "
+    "cilium_wg0 holds UDP 51871 until 'cilia migrate cleanup' removes it"
+)
+_NODES_TEXT: Final = "control-plane nodes encrypt too; the TCP ports of NATS, etcd and the API servers are exempt"
+KEYS: Final = tuple(f"operator.unmanagedPodWatcher.{name}" for name in ("restart", "intervalSeconds", "selector"))
+CILIUM_SELECTOR: Final = "k8s-app=kube-dns"
+MAX_SECONDS: Final = 86_400
 
 
 def convert(installation: Installation, objects: Sequence[Field] = (), pod_networks: Sequence[str] = ()) -> Conversion:
@@ -195,3 +208,90 @@ def _convert_hubble(to: Conversion, objects: Sequence[Field]) -> None:
         convert_flow_export(to)
         convert_dynamic_export(to, objects)
     to.accept("it is off", "hubble.metrics.enabled", "hubble.export.static.enabled")
+
+
+def adopt_arguments(to: Conversion) -> None:
+    """Add each variable and argument to the installation's values, in rising precedence."""
+    for name, reader in (("extraEnv", _read_variables), ("extraArgs", _read_flags)):
+        for key in (f"operator.{name}", name):
+            for flag, value in to.read(key, reader, dict[str, str]()).items():
+                to.installation.set_flag(flag, value, to.installation.given[key].source)
+            to.accept("each of Cilium's options in it has its own finding", key)
+
+
+def _read_flags(value: Value) -> dict[str, str]:
+    flags, waiting = dict[str, str](), ""
+    for word in (each for each in read_list(value, r"\s+") if each not in _OWN_FLAGS):
+        if found := _FLAG.fullmatch(word):
+            if found[1] in flags:
+                raise ValueError(f"--{found[1]} is given twice; join its values")
+            flags[found[1]], waiting = ("true", found[1]) if found[2] is None else (found[2], "")
+        elif waiting and word not in ("true", "false"):  # a boolean flag takes no separate value
+            flags[waiting], waiting = word, ""
+        else:
+            raise ValueError("must be flags such as --name=value")
+    return flags
+
+
+def _read_variables(value: Value) -> dict[str, str]:
+    flags = {}
+    for each in value if isinstance(value, list) else [None]:
+        if not isinstance(each, dict):
+            raise ValueError("must be a list of variables")
+        name = str(each.get("name"))
+        if name in _API_SERVER and "value" in each:
+            flags[_API_SERVER[name]] = str(each["value"])
+        elif name.startswith("CILIUM_") and name not in _OWN_VARIABLES:
+            if "valueFrom" in each:
+                raise ValueError(f"{name} takes its value from another object")
+            flags[name.removeprefix("CILIUM_").lower().replace("_", "-")] = str(each.get("value", ""))
+    return flags
+
+
+# Converts Cilium's Helm values for encryption. An encrypted cluster stays encrypted.
+
+
+def convert_encryption(to: Conversion) -> None:
+    """Convert the switch, from Helm values or from ``cilium-config``, and node encryption."""
+    switches = {f"enable-{kind}": kind for kind in _TYPES}
+    enabled = {key: kind for key, kind in switches.items() if to.read(key, boolean, False)}
+    if to.read(ENABLED_KEY, boolean, False):
+        enabled[ENABLED_KEY] = to.read("encryption.type", one_of(*_TYPES), "ipsec")  # Cilium's default
+    for key, kind in enabled.items():
+        if kind == "wireguard":
+            to.report(key, Support.DIFFERENT, _WIREGUARD)
+        else:
+            to.report(key, Support.UNSUPPORTED, f"Cilia has no {kind}, so the values enable WireGuard. {_WIREGUARD}")
+    to.accept("it is false", ENABLED_KEY, *switches)
+    key = "encryption.nodeEncryption"
+    if not enabled:
+        given = to.installation.given
+        options = (each for each in given if each.startswith(("encryption.strictMode.", "encryption.wireguard.")))
+        to.accept("it has no effect, because encryption is off", key, *options)
+        return
+    to.write(ENABLED_KEY, True)
+    if to.read(key, boolean, False):
+        to.report(key, Support.DIFFERENT, _NODES_TEXT)
+        to.write(key, True)
+    to.accept("it is false", key)
+
+
+def convert_unmanaged_pods(to: Conversion) -> None:
+    """Turn on the restart only if the installation names an option, and all options are valid."""
+    restart, interval, selector = KEYS
+    given = to.installation.given
+    is_on, seconds = to.read(restart, boolean, True), to.read(interval, _read_interval, 15)
+    selects_all = selector in given and given[selector].value == ""
+    labels = to.read(selector, _read_selector, "" if selects_all else CILIUM_SELECTOR)
+    if is_on and seconds and given.keys() & KEYS and not to.findings.keys() & KEYS:
+        to.write("unmanagedPods", {"restart": True, "selector": labels, "intervalSeconds": seconds}, *KEYS)
+    to.accept("no pod is restarted", *KEYS)
+
+
+def _read_interval(value: Value) -> int:
+    return min(read_seconds(f"{value}s" if str(value).isdecimal() else value), MAX_SECONDS)
+
+
+def _read_selector(value: Value) -> str:
+    LabelSelector.parse(str(value))
+    return str(value)

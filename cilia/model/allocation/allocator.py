@@ -5,29 +5,35 @@ that another Service in the same request asks for.
 """
 
 import zlib
+from collections import defaultdict
 from collections.abc import Mapping
 from itertools import count
+from socket import IPPROTO_TCP
 from typing import Final
 
 import msgspec
 from msgspec.structs import replace
 
+from cilia.contracts.protocols import TRANSPORTS
 from cilia.contracts.redirects import ROW_SUFFIX, RedirectSpec
 from cilia.contracts.service_objects import AnySpec, PoolSpec, ServiceSpec, SliceSpec
-from cilia.contracts.services import RESOLVER_ID, Service, ServiceType
-from cilia.model.allocation import addresses, node_ipam, pools, ports
-from cilia.model.allocation.catalog import BalancerPool, service_of
+from cilia.contracts.services import NODE_PORTS, RESOLVER_ID, Service, ServicePort, ServiceType
+from cilia.model.allocation import addresses, node_ipam, pools
+from cilia.model.allocation.catalog import BalancerPool, pool_with, service_of
 from cilia.model.allocation.draft import Draft
+from cilia.model.allocation.errors import BadObject, NoCapacity, ValueTaken
 from cilia.model.allocation.index import assign
-from cilia.model.allocation.records import IDS, Allocation, Claim
-from cilia.model.allocation.redirects import check_redirects
+from cilia.model.allocation.records import IDS, NODES, Allocation, Claim
 from cilia.model.allocation.sharing import sharing_of
 from cilia.runtime.concurrency.time_slice import Steps
-from cilia.runtime.net.spans import Span, family_of
+from cilia.runtime.net.spans import Span, family_of, ip_to_int
 
 ID_SPAN: Final = Span(1, RESOLVER_ID - 1)
 QUEUED_IDS: Final = Span(1 << 29, (1 << 30) - 1)
 STABLE_IDS: Final = range(1 << 30, 1 << 31)
+NODE_PORT_RANGE: Final = Span(NODE_PORTS[0], NODE_PORTS[-1])
+HEALTH_FIELD: Final = "spec.healthCheckNodePort"
+ADDRESS_FIELD: Final = "spec.redirectFrontend.addressMatcher.ip"
 
 
 def allocate(draft: Draft, changed: Mapping[str, AnySpec | None], *, max_pending: int) -> Steps[None]:
@@ -94,7 +100,7 @@ def _reserve(draft: Draft, spec: ServiceSpec) -> tuple[Service, dict[int, str]]:
     held = draft.catalog.allocations.get(service_of(spec))
     previous = held.service if held else Service(_id_for(draft, spec), 0, spec.type, (), ())
     cluster_ips = addresses.reserve_cluster_ips(draft, spec, previous.cluster_ips)
-    own_ports, health_port = ports.reserve_ports(draft, spec, previous)
+    own_ports, health_port = reserve_ports(draft, spec, previous)
     addresses.reserve_external_ips(draft, spec)
     is_on_nodes = node_ipam.wants_nodes(spec, draft.networks.node_ipam)
     had = previous.exclusive_ips or pools.reclaimable_addresses(draft, spec)
@@ -122,7 +128,7 @@ def _reserve(draft: Draft, spec: ServiceSpec) -> tuple[Service, dict[int, str]]:
 
 def _allocate_remaining(draft: Draft, spec: ServiceSpec, service: Service, cluster_ips: Mapping[int, str]) -> None:
     given = tuple(each or addresses.allocate_cluster_ip(draft, spec, family) for family, each in cluster_ips.items())
-    service = ports.allocate_ports(draft, spec, replace(service, cluster_ips=given))
+    service = allocate_ports(draft, spec, replace(service, cluster_ips=given))
     _store(draft, service_of(spec), Allocation(_with_balancer_ips(draft, spec, service), sharing_of(spec)))
 
 
@@ -178,3 +184,126 @@ def _next_free_id(draft: Draft, cursor: str, span: Span, start: int = 0) -> int:
     number = draft.next_free(cursor, span, lambda number: Claim(IDS, number) not in draft.catalog.holders, start=start)
     assert number is not None, "no Service ID is free, although the limit on Services should prevent that"
     return number
+
+
+# Allocates a Service's NodePorts, host ports and health check NodePort.
+
+
+def reserve_ports(draft: Draft, spec: ServiceSpec, previous: Service) -> tuple[tuple[ServicePort, ...], int]:
+    """Reserve requested and existing node ports; return the Service's ports and health check port.
+
+    Raises:
+        Taken: A port is reserved for the nodes, or another Service uses it.
+    """
+    requested = {spec.health_port, *(number for port in spec.ports for number in (port.node_port, port.host_port))}
+    spare = [port for port in previous.ports if port.node_port not in requested] if _has_node_ports(spec) else []
+    ports = _inherit_node_ports(list(spec.ports), spare)
+    for index, port in enumerate(ports):
+        if port.host_port in draft.networks.reserved_ports:
+            reason = "is reserved for the nodes (setting reserved_ports)"
+            raise ValueTaken(spec.key, f"spec.ports[{index}].hostPort", port.host_port, reason)
+        for name in draft.catalog.on_nodes.keys() - {service_of(spec)} if port.host_port else ():
+            theirs = held.service.ports if (held := draft.allocation(name)) and held.service.balancer_ips else ()
+            if any((each.port, each.protocol) == (port.host_port, port.protocol) for each in theirs):
+                reason = f"is a port of Service {name}, which has the nodes' addresses"
+                raise ValueTaken(spec.key, f"spec.ports[{index}].hostPort", port.host_port, reason)
+        for field, number in (("nodePort", port.node_port), ("hostPort", port.host_port)):
+            if number:
+                draft.claim(spec, f"spec.ports[{index}].{field}", Claim(NODES, number, port.protocol))
+    kept = previous.health_port if _has_health_port(spec) and previous.health_port not in requested else 0
+    if health_port := spec.health_port or kept:
+        draft.claim(spec, HEALTH_FIELD, Claim(NODES, health_port, IPPROTO_TCP))
+    return ports, health_port
+
+
+def allocate_ports(draft: Draft, spec: ServiceSpec, service: Service) -> Service:
+    """Allocate a Service's missing node ports. The protocols of one port share one node port.
+
+    Raises:
+        NoCapacity: The NodePort range is exhausted.
+    """
+    ports, given = list(service.ports), dict[int, int]()
+    for index, port in enumerate(ports):
+        if not port.node_port and _has_node_ports(spec):
+            field = f"spec.ports[{index}].nodePort"
+            given[port.port] = given.get(port.port) or _find_free_port(draft, spec, field)
+            draft.claim(spec, field, Claim(NODES, given[port.port], port.protocol))
+            ports[index] = replace(port, node_port=given[port.port])
+    health_port = service.health_port or (_find_free_port(draft, spec, HEALTH_FIELD) if _has_health_port(spec) else 0)
+    return replace(service, ports=tuple(ports), health_port=health_port)
+
+
+def _inherit_node_ports(ports: list[ServicePort], spare: list[ServicePort]) -> tuple[ServicePort, ...]:
+    """Copy node ports from the Service's previous ports, matched by name or else by port number."""
+    for field in ("name", "port"):
+        previous = {(getattr(port, field), port.protocol): port for port in spare}
+        for index, port in enumerate(ports):
+            if not port.node_port and (found := previous.pop((getattr(port, field), port.protocol), None)):
+                ports[index] = replace(port, node_port=found.node_port)
+                spare.remove(found)
+    return tuple(ports)
+
+
+def _has_node_ports(spec: ServiceSpec) -> bool:
+    return spec.type is ServiceType.NODE_PORT or (spec.type is ServiceType.LOAD_BALANCER and spec.allocates_node_ports)
+
+
+def _has_health_port(spec: ServiceSpec) -> bool:
+    return spec.type is ServiceType.LOAD_BALANCER and spec.balancing.external_local
+
+
+def _find_free_port(draft: Draft, spec: ServiceSpec, field: str) -> int:
+    def is_free(number: int) -> bool:
+        return not any(draft.holders(Claim(NODES, number, protocol)) for protocol in TRANSPORTS.values())
+
+    number = draft.next_free(NODES, NODE_PORT_RANGE, is_free, start=len(NODE_PORTS) // 2)
+    if number is None:
+        raise NoCapacity(spec.key, field, f"{NODE_PORT_RANGE.first}-{NODE_PORT_RANGE.last}", "has no free port")
+    return number
+
+
+def check_redirects(draft: Draft, changed: Mapping[str, AnySpec | None]) -> Steps[None]:
+    """Check the policies of a change, after its Services have their addresses.
+
+    This is necessary because each such policy captures traffic from the pods of all namespaces.
+
+    Raises:
+        BadObject: A policy may not use its address, or another policy has one of its ports.
+    """
+    specs = [spec for spec in changed.values() if isinstance(spec, RedirectSpec)]
+    if not specs:
+        return
+    by_frontend = defaultdict[str, list[RedirectSpec]](list)
+    for group in draft.catalog.redirects.groups.values():
+        for key, spec in group.items():
+            if key not in changed:
+                by_frontend[spec.address or spec.row_name].append(spec)
+        yield
+    for spec in specs:
+        if spec.address:
+            _check_address(draft, spec)
+        frontend = spec.address or spec.row_name
+        for other in by_frontend[frontend]:
+            if _share_port(spec, other):
+                raise ValueTaken(spec.key, "spec.redirectFrontend", frontend, f"is already redirected by {other.key}")
+        by_frontend[frontend].append(spec)
+        yield
+
+
+def _check_address(draft: Draft, spec: RedirectSpec) -> None:
+    address = spec.address
+    if holders := draft.holders(Claim(address)):
+        raise ValueTaken(spec.key, ADDRESS_FIELD, address, f"belongs to Service {min(holders)}; use a serviceMatcher")
+    if owner := draft.networks.owner_of(address):
+        raise ValueTaken(spec.key, ADDRESS_FIELD, address, f"belongs to {owner}")
+    if pool := pool_with(draft.pools.values(), address):
+        raise ValueTaken(spec.key, ADDRESS_FIELD, address, f"belongs to LoadBalancer pool {pool.spec.name}")
+    if not any(span.has(ip_to_int(address)) for span in draft.networks.redirectable):
+        reason = "is outside the networks in the loadbalancer's setting redirect_networks"
+        raise BadObject(spec.key, ADDRESS_FIELD, address, reason)
+
+
+def _share_port(one: RedirectSpec, other: RedirectSpec) -> bool:
+    ports = {(each.protocol, each.port) for each in one.ports}
+    is_common = any((each.protocol, each.port) in ports for each in other.ports)
+    return is_common or one.is_for_all_ports or other.is_for_all_ports

@@ -8,8 +8,8 @@ from memory.
 import asyncio
 import logging
 import time
-from collections.abc import AsyncGenerator, Callable, Iterator, Sequence
-from contextlib import aclosing
+from collections.abc import AsyncGenerator, AsyncIterator, Callable, Iterator, Sequence
+from contextlib import aclosing, asynccontextmanager, suppress
 from functools import partial
 from math import inf
 from typing import Final
@@ -28,16 +28,17 @@ from cilia.store.kvstore import (
     Restored,
     RestoreDetector,
     Txn,
+    absent,
     put,
     replicate,
 )
+from cilia.store.kvstore.errors import LeaseNotFound
 from cilia.store.kvstore.members import REPLY_SECONDS
 from cilia.store.replica.barrier import Barrier
 from cilia.store.replica.formats import check_formats, format_keys, upgrade_format
 from cilia.store.replica.live_rows import LiveRows, restore_rows
 from cilia.store.replica.marks import Marks, Step, mark_key, put_mark, start_id
 from cilia.store.replica.rebuild import HISTORY_STEP
-from cilia.store.replica.restore_lock import try_lock
 from cilia.store.replica.witnesses import Witnesses
 
 log = logging.getLogger(__name__)
@@ -50,6 +51,7 @@ HEAD_START_SECONDS: Final = 3.0
 """Time that a replica with outdated rows gives the others to write theirs first."""
 FIRST_DELAY_SECONDS: Final = 0.05
 MAX_DELAY_SECONDS: Final = 0.5
+LOCK_SECONDS: Final = 10
 
 
 class Mirror:
@@ -312,3 +314,40 @@ class Mirror:
 
 def _written_records(step: Reset | Changes, prefix: str) -> Iterator[Record]:
     return (each.record for each in step.events_below(prefix) if not each.removed)
+
+
+@asynccontextmanager
+async def try_lock(etcd: Etcd, key: str) -> AsyncIterator[bool]:
+    """Hold the lock during a block; yield false if another replica holds it.
+
+    A replica holds the lock while it writes live state, such as nodes and endpoints, back to etcd.
+    Other components wait for the lock's release. The lock also keeps two replicas from writing at
+    the same time, which would make most of their transactions fail. It expires if its holder dies
+    or hangs.
+
+    Raises:
+        Unavailable: etcd did not respond in time.
+    """
+    if await etcd.get(key):
+        yield False
+        return
+    lease = await etcd.grant(LOCK_SECONDS)
+    renewal = asyncio.create_task(_renew(etcd, lease))
+    try:
+        is_held = False
+        with suppress(LeaseNotFound):
+            is_held = (await etcd.txn(Txn((absent(key),), (put(key, b"", lease),)))).succeeded
+        yield is_held
+    finally:
+        renewal.cancel()
+        await asyncio.wait([renewal])
+        with suppress(Unavailable):
+            await etcd.revoke(lease)
+
+
+async def _renew(etcd: Etcd, lease: int) -> None:
+    with suppress(LeaseNotFound):  # the rows are still worth writing
+        while True:
+            await asyncio.sleep(LOCK_SECONDS / 5)
+            with suppress(Unavailable):
+                await etcd.keep_alive(lease)

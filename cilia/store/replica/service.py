@@ -5,14 +5,17 @@ table publishing, leader election and health checks.
 """
 
 import asyncio
+import logging
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field
 from functools import partial
+from math import inf
 from typing import Any, Final
 
 from nats.aio.msg import Msg
 
+from cilia.bus import Bus
 from cilia.bus.rpc.calls import Calls, serve, serve_alone
 from cilia.bus.rpc.discovery import DiscoveryResponder
 from cilia.bus.rpc.reports import BUILD, report_calls
@@ -23,6 +26,7 @@ from cilia.contracts.keys import Keys
 from cilia.contracts.messages import Empty, OwnCertificate
 from cilia.contracts.principals import Role
 from cilia.contracts.replicas import PROCESS_CERTIFICATE, REPLICA_STATUS, ReplicaStatus
+from cilia.runtime.concurrency.lease_timing import wait_for_tick
 from cilia.runtime.concurrency.notify import Wakeup
 from cilia.runtime.diagnostics.health import serve_health
 from cilia.runtime.diagnostics.metrics import Metrics, add_process_metrics
@@ -34,14 +38,21 @@ from cilia.runtime.process.lifecycle import Loop, supervise
 from cilia.store.kvstore.election import always_eligible
 from cilia.store.replica.barrier import Recovering
 from cilia.store.replica.config import PER_REPLICA_SETTINGS
+from cilia.store.replica.health_checks import HealthChecks
 from cilia.store.replica.leadership import publish_while_elected, run_while_elected
 from cilia.store.replica.resources import Resources
 from cilia.store.replica.saving import SaveWaiter
 from cilia.store.replica.unreadable import Unreadable, register_unreadable
-from cilia.store.replica.withdrawal import withdraw_while_cut_off
+from cilia.table.beacons import IDLE_BEACON_SECONDS
+from cilia.table.changelog import Changelog
 from cilia.table.publisher import TablePublisher
 
 RESTORE_CHECK_SECONDS: Final = 0.5
+log = logging.getLogger(__name__)
+
+CHECK_SECONDS: Final = 0.5
+LEADER_SECONDS: Final = 1.5 * IDLE_BEACON_SECONDS
+"""Time after a beacon for which its sender is assumed to serve requests."""
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -200,3 +211,36 @@ class Replica:
         if reason := self.resources.checks.degraded_reason():
             return reason if self.resources.bus.connected else f"{reason} ({self.resources.bus.problem})"
         return self.ailment()
+
+
+async def withdraw_while_cut_off(bus: Bus, checks: HealthChecks, changelog: Changelog[Any, Any]) -> None:
+    """Leave and rejoin the queue groups, until cancelled.
+
+    NATS would otherwise keep giving it its share, which it cannot answer. A leader's beacon proves
+    that another replica reaches etcd. If etcd is down there is no leader, so the replicas go on
+    serving what they have in memory.
+
+    Args:
+        changelog: That of a table for which the component's leader always sends beacons.
+    """
+    clock, beacon_at = asyncio.get_running_loop().time, -inf
+
+    def is_cut_off() -> bool:
+        return checks.is_etcd_silent() and not changelog.leading
+
+    async def deliver(_: Msg) -> None:
+        nonlocal beacon_at
+        beacon_at = clock()
+        if not bus.is_withdrawn:
+            log.warning("etcd responds only to other replicas; leaving the requests to them")
+            bus.set_withdrawn(True)
+
+    while True:
+        if is_cut_off():
+            async with bus.subscribed(bus.subjects.beacon(changelog.table), deliver):
+                while is_cut_off():
+                    if clock() - beacon_at > LEADER_SECONDS:
+                        bus.set_withdrawn(False)
+                    await wait_for_tick(CHECK_SECONDS)
+            bus.set_withdrawn(False)
+        await wait_for_tick(CHECK_SECONDS)

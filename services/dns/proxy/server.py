@@ -4,18 +4,18 @@ import asyncio
 import logging
 import socket
 import time
-from collections.abc import Callable, Iterable
+from collections.abc import Awaitable, Callable, Iterable
+from contextlib import suppress
 from dataclasses import dataclass, field
 from functools import partial
 from typing import Final
 
 from cilia.kernel.datapath.errors import DatapathError
 from cilia.runtime.concurrency.cancellation import cancel_all
-from cilia.runtime.concurrency.notify import wait_readable
+from cilia.runtime.concurrency.notify import Broadcast, wait_readable
 from services.dns.proxy.inspector import Inspector
-from services.dns.proxy.relay import Relay
 from services.dns.proxy.session import Session
-from services.dns.proxy.sockets import Flow, connect_upstream
+from services.dns.proxy.sockets import Flow, connect_upstream, receive_message, send_message
 
 log = logging.getLogger(__name__)
 
@@ -28,6 +28,8 @@ DRAIN_SECONDS: Final = 2.0
 """Time that a stopping worker gives to its open connections."""
 _ACCEPT_RETRY_SECONDS: Final = 0.1
 _WARNING_SECONDS: Final = 10.0
+IDLE_SECONDS: Final = 60.0
+"""A connection is closed after this time without a complete message."""
 
 
 @dataclass(slots=True)
@@ -115,3 +117,84 @@ class ProxyServer:
         if time.monotonic() >= self._next_warning:
             self._next_warning = time.monotonic() + _WARNING_SECONDS
             log.warning("%s", text)
+
+
+class Relay:
+    """One connection. It buffers at most one message in each direction.
+
+    The proxy connects to the server when policy first allows a query. If the server is unreachable
+    or closes the connection, the pod's connection is closed too, so that the pod tries its next DNS
+    server.
+
+    Args:
+        connect: Opens the connection to the server.
+        take_turn: Waits until the pod may have another message inspected.
+    """
+
+    def __init__(
+        self,
+        client: socket.socket,
+        session: Session,
+        *,
+        connect: Callable[[], Awaitable[socket.socket]],
+        take_turn: Callable[[], Awaitable[None]],
+    ) -> None:
+        self._client = client
+        self._session = session
+        self._connect = connect
+        self._take_turn = take_turn
+        self._server: socket.socket | None = None
+        self._idle = asyncio.timeout(IDLE_SECONDS)
+        self._sending = asyncio.Lock()  # denials and answers must not interleave
+        self._answered = Broadcast()
+
+    async def run(self) -> None:
+        """Relay until the connection ends. The caller closes the pod's socket.
+
+        Raises:
+            OSError, DatapathError: The connection failed or was idle. They may come in a group.
+        """
+        try:
+            async with self._idle, asyncio.TaskGroup() as tasks:
+                await self._relay_queries(tasks)
+        except* EOFError:
+            pass  # the orderly end of one direction, which has cancelled the other
+        finally:
+            if self._server:
+                self._server.close()
+
+    async def _relay_queries(self, tasks: asyncio.TaskGroup) -> None:
+        while (query := await self._receive(self._client)) is not None:
+            if response := self._session.handle_query(query):
+                await self._respond(response)
+                continue
+            if not self._server:
+                self._server = await self._connect()
+                tasks.create_task(self._relay_answers(self._server))
+            with suppress(ConnectionError):  # the server may have sent answers before it closed
+                await send_message(self._server, query)
+            await self._answered.wait_until(lambda: self._session.has_capacity)
+        if self._server:
+            with suppress(OSError):
+                self._server.shutdown(socket.SHUT_WR)
+        await self._answered.wait_until(lambda: not self._session.expects_answers)
+        async with self._sending:  # the last answer may still be on its way
+            raise EOFError
+
+    async def _relay_answers(self, server: socket.socket) -> None:
+        while (answer := await self._receive(server)) is not None:
+            if response := self._session.handle_answer(answer):
+                await self._respond(response)
+                self._answered.notify()
+        raise EOFError
+
+    async def _receive(self, peer: socket.socket) -> bytes | None:
+        wire = await receive_message(peer)
+        await self._take_turn()
+        if not self._idle.expired():
+            self._idle.reschedule(asyncio.get_running_loop().time() + IDLE_SECONDS)
+        return wire
+
+    async def _respond(self, wire: bytes) -> None:
+        async with self._sending:
+            await send_message(self._client, wire)

@@ -1,6 +1,6 @@
 """Enforces the explicit egress denials of pods (:mod:`cilia.contracts.gateway_denials`).
 
-HTTP routes look their client up in files (:mod:`services.gateway.denial_files`), because each open
+HTTP routes look their client up in files (:mod:`services.gateway.supervisor`), because each open
 stream would keep its own version of a list in Envoy's configuration. Only the routes with a
 *guarded* backend, which is denied to some pod, run that filter.
 """

@@ -2,6 +2,7 @@
 
 import asyncio
 from collections.abc import Awaitable, Mapping
+from contextlib import suppress
 from typing import Final
 
 import msgspec
@@ -10,7 +11,9 @@ from msgspec import Raw
 from cilia.contracts.gateways import GatewayObjectStatus, GatewayWorkload
 from cilia.contracts.kinds import kind_of
 from cilia.contracts.names import is_subdomain
-from services.kubernetes.api.errors import Conflict, Rejected
+from cilia.model.balancing.backends import SERVICE_NAME
+from services.kubernetes.api.client import Request
+from services.kubernetes.api.errors import Conflict, NotFound, Rejected
 from services.kubernetes.api.objects import Metadata, Object
 from services.kubernetes.api.reflector import Reflector
 from services.kubernetes.api.resources import ENDPOINT_SLICES, NAMESPACES, PODS, SERVICES, Resource
@@ -18,8 +21,7 @@ from services.kubernetes.api.store import Store
 from services.kubernetes.api.writer import Writer
 from services.kubernetes.config import GatewaysConfig
 from services.kubernetes.gateways import manifests
-from services.kubernetes.gateways.adoption import delete_dummy_endpoints, may_adopt
-from services.kubernetes.gateways.managed import ManagedKind
+from services.kubernetes.gateways.managed import ManagedKind, gateway_of, metadata_of
 from services.kubernetes.gateways.manifests import Failure, owner_reference
 from services.kubernetes.gateways.merging import Json
 from services.kubernetes.gateways.ownership import is_ours
@@ -34,6 +36,9 @@ KEEP_SECONDS: Final = 30.0
 """How long the objects of a gateway stay if its Gateway or Ingress still exists. The address then
 survives the replacement of a class.
 """
+ENDPOINTS: Final = Resource("v1", "Endpoints", "endpoints")
+DUMMY_ADDRESS: Final = "192.192.192.192"
+"""The only endpoint of Cilium's Service. It is a public address, so it must get no traffic."""
 
 
 class Infrastructure:
@@ -169,3 +174,32 @@ def _read_source(gateway: str, body: Json) -> str:
 
 def _read_metadata(text: Raw) -> Metadata:
     return msgspec.json.decode(text, type=Object).metadata
+
+
+# Takes over the Service that Cilium has created for a Gateway or an Ingress.
+
+
+def may_adopt(service: Json, gateway: str, source: str) -> bool:
+    """Return True if Cilia or Cilium has created a Service for this gateway."""
+    about = service["metadata"]
+    if gateway_of(service) == gateway:
+        return True
+    if service["spec"].get("selector"):
+        return False
+    if not source:
+        return "cilium.io/ingress" in about.get("labels", {})
+    owners = about.get("ownerReferences", ())
+    return any(f"{each['kind']}/{about['namespace']}/{each['name']}" == source for each in owners)
+
+
+async def delete_dummy_endpoints(api: Writer, gateway: str) -> None:
+    """Delete Cilium's endpoint of a Service. Older versions wrote Endpoints, newer ones a slice."""
+    namespace, _, name = gateway.partition("/")
+    found = await api.client.find(Request("GET", ENDPOINTS.path(gateway)), gateway, Json) or {}
+    if any(each["ip"] == DUMMY_ADDRESS for part in found.get("subsets", ()) for each in part.get("addresses", ())):
+        await api.delete(ENDPOINTS, metadata_of(found))
+    request = Request("GET", ENDPOINT_SLICES.path(f"{namespace}/"), {"labelSelector": f"{SERVICE_NAME}={name}"})
+    for item in (await api.client.call(request, Json)).get("items") or ():
+        if any(DUMMY_ADDRESS in each["addresses"] for each in item.get("endpoints") or ()):
+            with suppress(NotFound):  # the mirror of Endpoints is deleted with them
+                await api.delete(ENDPOINT_SLICES, metadata_of(item))

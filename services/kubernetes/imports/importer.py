@@ -9,14 +9,18 @@ import asyncio
 import json
 import logging
 from collections.abc import Callable, Iterator, Sequence
+from contextlib import suppress
 from dataclasses import dataclass
 from typing import Final, NamedTuple
 
+from cilia.client.policy_fitting import find_fit
 from cilia.contracts.egress import EgressPolicySpec
 from cilia.contracts.kinds import edition_of, kind_of
 from cilia.contracts.messages import Problem, ProblemCode
 from cilia.contracts.recovery import KUBERNETES
 from cilia.contracts.service_objects import ServiceSpec
+from cilia.manifests.documents import Value
+from cilia.manifests.objects import write_json
 from cilia.model.policy.language.left_out import LEFT_OUT, read_annotation
 from cilia.model.policy.reduction.second_names import rename, second_key
 from cilia.runtime.concurrency.backoff import Backoff
@@ -24,12 +28,10 @@ from cilia.runtime.concurrency.time_slice import TimeSlice
 from cilia.runtime.diagnostics.metrics import counter
 from cilia.runtime.errors import NoResponders, Refused, Unavailable
 from services.kubernetes.imports.batch_queue import BatchQueue
-from services.kubernetes.imports.egress import without_gateways
 from services.kubernetes.imports.gateways import GATEWAY_KINDS, KEPT_IF_INVALID
 from services.kubernetes.imports.inventory import Inventory
 from services.kubernetes.imports.objects import Rank
 from services.kubernetes.imports.owners import POLICY, Client, LeaderTermEnded
-from services.kubernetes.imports.reduction import store_reduced
 from services.kubernetes.imports.services import reduce_service, request_text
 from services.kubernetes.imports.sources import Sources
 
@@ -44,6 +46,8 @@ RELEASE_CHECK_SECONDS: Final = 5.0
 """How long new kinds are not sent again while a process is too old for them. Each attempt takes
 seconds, during which no other object is imported.
 """
+_LABEL: Final = "cilia.io/rejected-policy"
+_NO_NODE: Final = {"matchExpressions": [{"key": _LABEL, "operator": each} for each in ("Exists", "DoesNotExist")]}
 
 
 def awaits_upgrade(problem: Problem) -> bool:
@@ -331,3 +335,31 @@ class Importer:
 
 def _find_too_new(steps: Sequence[ObjectChange], problem: Problem) -> set[str]:
     return {step.key for step in steps if step.text and edition_of(step.key) >= edition_of(problem.value)}
+
+
+def without_gateways(document: str) -> str:
+    """Return a policy that selects the same packets, and has no gateway for them.
+
+    Without a stand-in, the policy's pods would leave the cluster with their nodes' addresses.
+    """
+    body = json.loads(document)
+    spec = body["spec"] if isinstance(body.get("spec"), dict) else {}
+    kept = {key: spec[key] for key in ("selectors", "destinationCIDRs", "excludedCIDRs") if key in spec}
+    head = {"apiVersion": body["apiVersion"], "kind": body["kind"], "metadata": {"name": body["metadata"]["name"]}}
+    return write_json(head | {"spec": kept | {"egressGateway": {"nodeSelector": _NO_NODE}}})
+
+
+async def store_reduced(client: Client, inventory: Inventory, key: str, source: Value) -> tuple[str, bool]:
+    """Return the document that stands in for a source, if any, and whether a retry may improve it.
+
+    Raises:
+        Unavailable: etcd or the policy component does not respond.
+    """
+    stored = await inventory.read_document(key)
+    fit = await find_fit(key, source, stored, client.dry_run_policy)
+    for document in fit.documents:
+        with suppress(Refused):  # the cluster may have changed since the dry run
+            if document != stored:
+                await client.apply([document], allow_overflow=True)
+            return document, fit.best not in ("", document)
+    return "", bool(fit.best or fit.documents)

@@ -2,18 +2,21 @@
 
 import asyncio
 import logging
+import shutil
 import time
 from contextlib import aclosing
+from pathlib import Path
 from typing import Final
 
 import msgspec
 
 from cilia.contracts.principals import Role
+from cilia.runtime.concurrency.notify import finishes_within
+from cilia.runtime.errors import Unavailable
+from cilia.runtime.files.disk import replace_file, sync_files
 from services.kubernetes.enrolment.issuer import Issuer, write_changed
 from services.kubernetes.manager.context import Context, reconcile
-from services.kubernetes.manager.data import DataDirectory
 from services.kubernetes.manager.probes import Health, Probes
-from services.kubernetes.manager.processes import ServerProcess
 from services.kubernetes.manager.record import Member, Phase, Record, new_token
 
 log = logging.getLogger(__name__)
@@ -32,6 +35,8 @@ ping_interval: "2s"
 ping_max: 2
 cluster {cluster}
 """
+STOP_SECONDS: Final = 30.0
+POLL_SECONDS: Final = 0.1
 
 
 class LocalServers:
@@ -152,3 +157,93 @@ class LocalServers:
             f"--initial-cluster-token={record.epoch}",
             f"--initial-cluster-state={'new' if is_founder else 'existing'}",
         )
+
+
+class DataDirectory:
+    """The directory. It may be changed only while etcd is stopped.
+
+    ===============
+    ================================================================================= member etcd's
+    own files token names the membership to which they belong (:attr:`~.record.Member.token`)
+    member.previous the files of the membership before it restored a snapshot that ``cilia restore``
+    has unpacked ===============
+    =================================================================================
+    """
+
+    def __init__(self, path: Path) -> None:
+        self._member, self._token, self._restored = path / "member", path / "token", path / "restored"
+
+    @property
+    def has_data(self) -> bool:
+        """Whether etcd has written its log."""
+        return (self._member / "wal").is_dir()
+
+    @property
+    def has_snapshot(self) -> bool:
+        """Whether a restore is waiting."""
+        return self._restored.is_dir()
+
+    def belongs_to(self, token: str) -> bool:
+        """Return True if the directory was prepared for a membership, or that one was adopted."""
+        return not token or (self._token.exists() and self._token.read_bytes() == token.encode())
+
+    def prepare(self, token: str, *, from_snapshot: bool) -> None:
+        """Set the present data aside, and give the directory to a new membership. Blocks."""
+        if self.has_data:
+            previous = self._member.with_suffix(".previous")
+            shutil.rmtree(previous, ignore_errors=True)
+            self._member.rename(previous)
+        shutil.rmtree(self._member, ignore_errors=True)
+        replace_file(self._token, token.encode())
+        if from_snapshot:
+            self._restored.rename(self._member)
+        sync_files([self._token])
+
+
+class ServerProcess:
+    """The etcd or nats-server of this pod.
+
+    The servers keep running while the manager restarts, because their orders stay in these files:
+
+    =========
+    ======================================================================================= wanted
+    ``run NAME`` or ``stop NAME``; any change stops the running process arguments further arguments
+    for the next start, one per line current the script's copy of ``wanted``, once it has stopped
+    the previous process =========
+    =======================================================================================
+    """
+
+    def __init__(self, directory: Path) -> None:
+        self._directory = directory / "control"
+
+    @property
+    def running(self) -> str:
+        """The name under which the server is ordered to run; empty if it is not."""
+        order, _, name = self._read("wanted").partition(" ")
+        return name if order == "run" else ""
+
+    def run(self, name: str, *arguments: str) -> None:
+        """Keep the server running. Another name restarts it, but other arguments do not."""
+        write_changed(self._directory, {"arguments": "\n".join(arguments).encode(), "wanted": f"run {name}".encode()})
+
+    async def stop(self) -> None:
+        """Stop the server, and wait until it has exited.
+
+        Raises:
+            Unavailable: Its container does not confirm that.
+        """
+
+        async def confirmation() -> None:
+            while self._read("current") != self._read("wanted"):  # noqa: ASYNC110 - another container writes it
+                await asyncio.sleep(POLL_SECONDS)
+
+        if self.running:
+            write_changed(self._directory, {"wanted": f"stop {new_token()}".encode()})
+        if not await finishes_within(STOP_SECONDS, confirmation()):
+            raise Unavailable(f"the container {self._directory.parent.name}", "it has not stopped its server")
+
+    def _read(self, name: str) -> str:
+        try:
+            return (self._directory / name).read_text().strip()
+        except FileNotFoundError:
+            return ""

@@ -8,6 +8,7 @@ import asyncio
 import logging
 from collections import defaultdict
 from collections.abc import Callable, Mapping
+from datetime import datetime
 from itertools import islice
 from typing import Final
 
@@ -18,13 +19,14 @@ from cilia.contracts.unmanaged_pods import AGENT_MANAGED_PODS, ManagedPods
 from cilia.runtime.errors import Refused, Unavailable
 from services.kubernetes.api.client import Request
 from services.kubernetes.api.errors import Rejected
+from services.kubernetes.api.objects import Metadata, Part
 from services.kubernetes.api.reflector import Reflector
 from services.kubernetes.api.resources import PODS
 from services.kubernetes.api.store import Store
 from services.kubernetes.config import UnmanagedPodsConfig
 from services.kubernetes.node import Node
-from services.kubernetes.restarts.pod import CurrentPod
 from services.kubernetes.term import Term
+from services.kubernetes.workloads.owners import OwnerReference
 from services.kubernetes.workloads.pods import Pod
 
 log = logging.getLogger(__name__)
@@ -147,3 +149,41 @@ class Restarter:
     def _pods_of(self, workload: tuple[str, str]) -> list[Pod]:
         owned = ((key, pod) for key, pod in self._pods.objects.items() if pod.owner == workload[1])
         return [pod for key, pod in owned if _workload(key, pod) == workload]
+
+
+class _Metadata(Metadata, frozen=True):
+    owner_references: tuple[OwnerReference, ...] | None = None
+    deletion_timestamp: str | None = None
+
+
+class _Spec(Part, frozen=True):
+    restart_policy: str = "Always"
+
+
+class _Status(Part, frozen=True, rename={"address": "podIP", "start_time": "startTime"}):
+    address: str = ""
+    start_time: datetime | None = None
+
+
+class CurrentPod(Part, frozen=True):
+    """The fields of a pod that the watch does not keep."""
+
+    metadata: _Metadata
+    spec: _Spec = _Spec()
+    status: _Status = _Status()
+
+    def got_network_before(self, since_ns: int) -> bool:
+        """Return True if the pod has an address, is not ending, and started before a Unix time.
+
+        A replacement starts later, so it is never evicted, even if it gets another network again.
+        """
+        status = self.status
+        if self.metadata.deletion_timestamp or not status.address or not status.start_time:
+            return False
+        return status.start_time.timestamp() < since_ns / 1e9
+
+    def why_kept(self) -> str:
+        """Return why Cilia never evicts this pod, or an empty string."""
+        if not any(each.controller and each.kind != "Node" for each in self.metadata.owner_references or ()):
+            return "no controller would create it again"
+        return "" if self.spec.restart_policy == "Always" else "it runs to completion, and would lose its work"

@@ -7,14 +7,17 @@ Updates are incremental: a change to a node or Service normally recomputes only 
 Service. A change to an L2 announcement policy or a BGP object recomputes the records of all nodes.
 """
 
+from bisect import bisect, insort
 from collections import Counter
 from collections.abc import Iterable, Iterator, Mapping
-from typing import NamedTuple
+from typing import Final, NamedTuple
 
 from msgspec.structs import replace
 
 from cilia.contracts.announcement_objects import ANNOUNCEMENT_KINDS, AnnouncementSpec
 from cilia.contracts.announcements import Announcements, Condition, ServiceChoice
+from cilia.contracts.ids import NodeName
+from cilia.contracts.migration import NETWORK_LABEL
 from cilia.contracts.node_labels import NodeLabels, selectable_labels
 from cilia.contracts.service_objects import PoolSpec
 from cilia.contracts.services import Service
@@ -25,9 +28,11 @@ from cilia.model.allocation.networks import PodPool
 from cilia.runtime.concurrency.time_slice import Steps
 from cilia.runtime.net.spans import family_of
 from services.loadbalancer.advertising import conditions
-from services.loadbalancer.advertising.cilium import CiliumAnnouncements
 from services.loadbalancer.advertising.objects import LabelledPool, NodeAnnouncements, Objects
-from services.loadbalancer.advertising.substitutes import Substitutes
+
+MAX_SUBSTITUTES: Final = 3
+Group = frozenset[tuple[str, int, ServiceChoice]]
+"""A router's address, an IP family and Services, for all that a node advertises."""
 
 
 class ChangedRows(NamedTuple):
@@ -200,3 +205,107 @@ class AnnouncementTables:
 def _service_selectors(row: Announcements) -> Iterator[tuple[ServiceChoice, int]]:
     yield from ((rule.services, family) for rule in row.l2 for family in (4, 6))
     yield from ((export.services, export.family) for export in row.exports if export.services)
+
+
+class CiliumAnnouncements:
+    """The rules of Cilium's nodes.
+
+    Cilium and Cilia elect the node that answers ARP separately, so only one of them may serve an L2
+    policy. Cilium keeps a policy until the last of its nodes that the policy selects begins to
+    move. BGP needs no such rule, because any number of nodes may advertise an address.
+
+    Attributes:
+        choices: Services -> number of rules on Cilium's nodes that announce them.
+    """
+
+    def __init__(self) -> None:
+        self.choices = Counter[ServiceChoice]()
+        self._policies = Counter[str]()
+        self._nodes: dict[str, Announcements] = {}
+
+    def snapshot(self) -> tuple[frozenset[str], frozenset[ServiceChoice]]:
+        """Return a value that changes whenever Cilia's nodes or the pools are affected."""
+        return frozenset(self._policies), frozenset(self.choices)
+
+    def put(self, node: str, row: Announcements, labels: Mapping[str, str] | None) -> None:
+        """Record what a node would announce with Cilia. A moving node announces nothing."""
+        self.remove(node)
+        self._nodes[node] = row = Announcements() if NETWORK_LABEL in (labels or {}) else row
+        self._policies.update(each.name for each in row.l2)
+        self.choices.update(_choices_of(row))
+
+    def remove(self, node: str) -> None:
+        """Forget a node, if it ran Cilium."""
+        if row := self._nodes.pop(node, None):
+            self._policies -= Counter(each.name for each in row.l2)
+            self.choices -= Counter(_choices_of(row))
+
+    def left_to_cilia(self, node: str, row: Announcements) -> Announcements:
+        """Return the part of a node's row that its agent must carry out."""
+        if node in self._nodes:
+            return Announcements()
+        return (
+            replace(row, l2=tuple(each for each in row.l2 if each.name not in self._policies))
+            if self._policies
+            else row
+        )
+
+    def addresses_of(self, name: str, service: Service) -> set[str]:
+        """Return the addresses of a Service that Cilium announces."""
+        return {address for choice in self.choices for address in choice.addresses_of(name, service)}
+
+
+def _choices_of(row: Announcements) -> list[ServiceChoice]:
+    return [*(each.services for each in row.l2), *(each.services for each in row.exports if each.services)]
+
+
+def _groups_of(row: Announcements) -> tuple[Group, Group]:
+    """Return a node's group with its routers, and its group with any routers."""
+    group = frozenset(
+        (peering.address, export.family, export.services)
+        for peering in row.peerings
+        for export in row.exports
+        if export.services and export.peer_config == peering.peer_config
+    )
+    return group, frozenset(("any", family, services) for _, family, services in group)
+
+
+class Substitutes:
+    """The nodes of each group that stay, and those that are leaving.
+
+    Nodes can replace each other if they advertise the same Services to the same routers. A drained
+    node is about to stop, so nodes with other routers may replace it too.
+    """
+
+    def __init__(self) -> None:
+        self._staying: dict[Group, list[str]] = {}
+        self._leaving = Index[Group, str, bool]()
+        self._changed: set[Group] = set()
+
+    def update(self, name: str, old: Announcements, new: Announcements) -> None:
+        """Record the change of a node's row."""
+        if (_groups_of(old), old.is_leaving) == (_groups_of(new), new.is_leaving):
+            return
+        for row, is_added in ((old, False), (new, True)):
+            for group in filter(None, _groups_of(row)):
+                self._changed.add(group)
+                if row.is_leaving:
+                    self._leaving.set(group, name, is_added or None)
+                elif is_added:
+                    insort(self._staying.setdefault(group, []), name)
+                else:
+                    self._staying[group].remove(name)
+                    if not self._staying[group]:
+                        del self._staying[group]
+
+    def take_outdated(self) -> list[str]:
+        """Return the leaving nodes whose group has changed since the previous call."""
+        changed, self._changed = self._changed, set()
+        return sorted({name for group in changed for name in self._leaving[group]})
+
+    def choose(self, name: str, row: Announcements) -> tuple[NodeName, ...]:
+        """Return the staying nodes that follow a node by name, which keeps the choice stable."""
+        same_routers, any_routers = _groups_of(row)
+        names = self._staying.get(any_routers if row.draining else same_routers, [])
+        start = bisect(names, name)
+        return tuple(NodeName(names[(start + step) % len(names)]) for step in range(min(MAX_SUBSTITUTES, len(names))))

@@ -2,7 +2,7 @@
 
 import asyncio
 from collections.abc import Callable
-from contextlib import aclosing
+from contextlib import aclosing, suppress
 from typing import Final
 
 from msgspec.json import encode
@@ -17,13 +17,13 @@ from cilia.contracts.policies import ChangeAction, PolicyChange
 from cilia.contracts.principals import Role
 from cilia.model.allocation.errors import BadObject
 from cilia.runtime.concurrency.deadline import check_deadline
+from cilia.runtime.concurrency.notify import finishes_within
 from cilia.runtime.concurrency.time_slice import Steps, run_sliced
-from cilia.runtime.errors import Refused
+from cilia.runtime.errors import Refused, Unavailable
 from cilia.store.kvstore import Compare, TransactionTooLarge, Txn, absent, delete, put, unchanged, value_is
 from cilia.store.replica.history import record_change
 from cilia.store.replica.origins import fence_conditions, require_fence
 from services.loadbalancer.changes.plan import Plan
-from services.loadbalancer.changes.precedence import PriorityLock
 from services.loadbalancer.informer import Informer
 from services.loadbalancer.state.records import LatestChange
 from services.loadbalancer.tables.cache import Cache
@@ -31,6 +31,8 @@ from services.loadbalancer.tables.cache import Cache
 ATTEMPTS: Final = 100
 """Maximum number of attempts. An attempt only fails if another replica's change succeeds."""
 CONTENDED: Final = Problem(ProblemCode.BUSY, "the change kept conflicting with other changes of Services; try again")
+PRECEDENCE_SECONDS: Final = 3.0
+"""Time after which the replica that holds the key is assumed to be dead."""
 
 
 class Store:
@@ -98,3 +100,38 @@ class Store:
             reason = f"objects are too many for one request: {error}; nothing was changed, send them in smaller batches"
             raise BadObject("", "text", len(steps), reason) from error
         return txn
+
+
+class PriorityLock:
+    """One change's handle on the precedence key.
+
+    After a transaction conflict, a replica writes an etcd key that asks the other replicas to wait.
+    The key is advisory: addresses and ports are allocated correctly even if a replica ignores it.
+    """
+
+    def __init__(self, informer: Informer) -> None:
+        self._informer, self._key = informer, informer.keys.precedence
+        self._own = 0
+
+    async def acquire(self) -> None:
+        """Acquire the key, unless another change holds it."""
+        outcome = await self._informer.etcd.txn(Txn([absent(self._key)], [put(self._key, b"")]))
+        if outcome.succeeded:
+            self._own = outcome.revision
+
+    async def wait_for_holder(self) -> None:
+        """Wait while another change holds the key. Delete the key if the wait times out."""
+        cache = self._informer.cache
+        if (theirs := cache.precedence) not in (0, self._own):
+            released = self._informer.progressed.wait_until(lambda: cache.precedence != theirs)
+            if not await finishes_within(PRECEDENCE_SECONDS, released):
+                await self._release(theirs)
+
+    async def aclose(self) -> None:
+        """Release the key if this change holds it."""
+        if self._own:
+            await self._release(self._own)
+
+    async def _release(self, revision: int) -> None:
+        with suppress(Unavailable):  # the next waiting change deletes the key
+            await self._informer.etcd.txn(Txn([unchanged(self._key, revision)], [delete(self._key)]))

@@ -6,13 +6,14 @@ the affected backend addresses are recomputed.
 """
 
 from bisect import bisect_left, insort
-from collections.abc import Iterable
+from collections.abc import Collection, Iterable, Set
 from typing import Final, NamedTuple
 
 from msgspec.structs import replace
 
 from cilia.contracts.mesh import SharedBackend
 from cilia.contracts.node_addresses import API_SERVICE
+from cilia.contracts.service_objects import ListedBackend, ServiceSpec, SliceSpec
 from cilia.contracts.services import Backend, BackendKey, BackendState, Service, ServiceType
 from cilia.model.allocation.catalog import Catalog, key_of, pool_with
 from cilia.model.allocation.entry_counts import NO_ENTRIES, EntryCounts, adjust_total, required_entries
@@ -24,7 +25,6 @@ from services.loadbalancer.state.pods import Pod, Pods
 from services.loadbalancer.state.readers import balancer_class_of
 from services.loadbalancer.state.remotes import RemoteBackends
 from services.loadbalancer.state.topology import Topology
-from services.loadbalancer.tables.api_servers import lingering_slice
 from services.loadbalancer.tables.candidates import BackendCandidates
 from services.loadbalancer.tables.conditions import Conditions, ready_condition
 from services.loadbalancer.tables.dns_capture import capture_condition, capturing_addresses
@@ -276,3 +276,18 @@ class ServiceTables:
     def _announced(self, service: Service) -> tuple[str, ...]:
         pools, public = self._catalog.pools.values(), dict.fromkeys(service.exclusive_ips + service.external_ips)
         return tuple(each for each in public if (pool := pool_with(pools, each)) and pool.spec.announces)
+
+
+def lingering_slice(spec: ServiceSpec, slices: Collection[SliceSpec], held: Set[str]) -> SliceSpec:
+    """Return a slice with the held addresses that the Service's own slices no longer list.
+
+    Unlike a pod, an API server leaves its EndpointSlice without a terminating state, and then
+    finishes its requests. Cilia therefore keeps it as an unready backend, for as long as its
+    address still belongs to the policy entity ``kube-apiserver``.
+    """
+    ports = {port.name: port.target or port.port for port in spec.ports if isinstance(port.target, int)}
+    for part in slices:
+        ports |= part.ports
+    gone = held - {backend.address for part in slices for backend in part.backends}
+    backends = tuple(ListedBackend(address, state=BackendState.UNREADY) for address in sorted(gone))
+    return SliceSpec(name="", service=spec.name, ports=ports, backends=backends, is_imported=True)

@@ -2,13 +2,23 @@
 
 import asyncio
 import time
-from collections.abc import Callable, Collection
-from typing import Final
+from collections.abc import Callable, Collection, Iterable
+from typing import Final, TypeVar
+
+from msgspec import DecodeError, json, structs
 
 from cilia.bus import Bus
-from cilia.contracts.host_policy import HOST_ASSIGNMENTS, NO_VERSION, Host, HostAssignment, HostState
+from cilia.contracts.host_policy import (
+    HOST_ASSIGNMENTS,
+    NO_VERSION,
+    Host,
+    HostAssignment,
+    HostReport,
+    HostState,
+    is_host_version,
+)
 from cilia.contracts.ids import Identity, NodeName
-from cilia.contracts.keys import Keys
+from cilia.contracts.keys import HostKeys, Keys
 from cilia.contracts.node_labels import NodeLabels, selectable_labels
 from cilia.contracts.tables import Node, PolicyObject
 from cilia.runtime.concurrency.notify import Broadcast
@@ -19,8 +29,7 @@ from cilia.store.replica.live_rows import LiveRows
 from cilia.table.publisher import TablePublisher
 from services.policy.hosts.catalog import HOST_KINDS, OPEN, Catalog
 from services.policy.hosts.node_index import NodeIndex
-from services.policy.hosts.records import Version
-from services.policy.hosts.stored import StoredHosts, decode_into
+from services.policy.hosts.records import Assigned, Version
 
 NO_LABELS: Final = "the labels of its Kubernetes Node have not been read yet"
 UNASSIGNED: Final = "the policy component has not assigned the new host policy yet"
@@ -31,6 +40,8 @@ EXPIRED: Final = "the probation ended without a report from its agent"
 REPORT_DELAY_NS: Final = 5 * 10**9
 """Allowance for a late report and for the difference between clocks."""
 _Write = tuple[str, bytes | None, int]
+K = TypeVar("K")
+V = TypeVar("V")
 
 
 class HostCache:
@@ -211,3 +222,97 @@ class HostCache:
             return HostState.ROLLED_BACK, EXPIRED
         is_unknown = report.state is HostState.CONFIRMED and (node in self._silent or node in self._absent)
         return (HostState.UNKNOWN, AWAY) if is_unknown else (report.state, report.reason)
+
+
+# In-memory copy of the host firewall's records in etcd.
+
+
+def decode_into(rows: dict[K, V], key: K, value: bytes | None, kind: type[V]) -> None:
+    """Store a value. An unreadable one counts as deleted, so that its writer replaces it."""
+    try:
+        rows[key] = json.decode(value or b"", type=kind)
+    except (DecodeError, UnicodeDecodeError):
+        rows.pop(key, None)
+
+
+class StoredHosts:
+    """Versions, assignments and reports."""
+
+    def __init__(self, keys: HostKeys) -> None:
+        self.keys = keys
+        self.values: dict[str, bytes] = {}
+        """All keys, to write them back after a restore."""
+        self.documents: dict[str, PolicyObject] = {}
+        self.versions: dict[Identity, Version] = {}
+        self.assigned: dict[NodeName, Assigned] = {}
+        self.reports: dict[NodeName, HostReport] = {}
+        self.users: dict[Identity, set[NodeName]] = {}
+        """The nodes that want each version, or may have confirmed it."""
+        self.containing: dict[str, set[Identity]] = {}
+        """The versions that contain each policy, by its key."""
+        self.head_revision = 0
+        self.manual_revision = 0
+        """Revision of a change that needs confirmation and is not assigned yet; otherwise 0."""
+
+    def put(self, key: str, value: bytes | None, revision: int) -> NodeName | None:
+        """Apply a write or a deletion (None). Return the node that it concerns, if any."""
+        keys, name = self.keys, key.rpartition("/")[2]
+        self.values.pop(key, None)
+        if value is not None:
+            self.values[key] = value
+        if key.startswith((keys.assignments, keys.reports)):
+            self._put_node(NodeName(name), key, value)
+            return NodeName(name)
+        if key.startswith(keys.documents):
+            decode_into(self.documents, name, value, PolicyObject)
+        elif key.startswith(keys.versions) and name.isdecimal() and is_host_version(int(name)):
+            self._put_version(Identity(int(name)), value)
+        elif key == keys.head:
+            self.head_revision = 0 if value is None else revision
+        elif key == keys.manual:
+            self.manual_revision = 0 if value is None else revision
+        return None
+
+    def _put_version(self, number: Identity, value: bytes | None) -> None:
+        for key in set(self.versions.get(number, Version()).policies):
+            self.containing[key].remove(number)
+            if not self.containing[key]:
+                del self.containing[key]
+        decode_into(self.versions, number, value, Version)
+        for key in self.versions.get(number, Version()).policies:
+            self.containing.setdefault(key, set()).add(number)
+
+    def _put_node(self, node: NodeName, key: str, value: bytes | None) -> None:
+        for number in self.versions_of(node):
+            self.users[number].remove(node)
+            if not self.users[number]:
+                del self.users[number]
+        if key.startswith(self.keys.reports):
+            decode_into(self.reports, node, value, HostReport)
+        else:
+            decode_into(self.assigned, node, value, Assigned)
+        for number in self.versions_of(node):
+            self.users.setdefault(number, set()).add(node)
+
+    def versions_of(self, node: NodeName) -> set[Identity]:
+        """Return the versions that must stay resolved for a node."""
+        assigned, report = self.assigned.get(node), self.reports.get(node)
+        found = {report.confirmed, report.wanted} if report else set[Identity]()
+        if assigned and not assigned.is_answered_by(report):
+            found.update((assigned.row.wanted, *assigned.earlier))
+        return found - {NO_VERSION}
+
+    def nodes_with(self, subjects: Iterable[Identity]) -> set[NodeName]:
+        """Return the nodes that may enforce one of some versions. Other subjects are ignored."""
+        return set[NodeName]().union(*filter(None, map(self.users.get, subjects)))
+
+    def content(self, number: Identity) -> Version | None:
+        """Return a version's content, or None if it is unknown."""
+        return self.versions.get(number) if number else Version()
+
+    def row(self, node: NodeName, epoch: int) -> HostAssignment | None:
+        """Return the row that a node's agent receives."""
+        assigned, report = self.assigned.get(node), self.reports.get(node)
+        if assigned is None or assigned.epoch != epoch:
+            return None
+        return structs.replace(assigned.row, reported=report.checksum if report else 0)

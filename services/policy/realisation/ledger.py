@@ -26,7 +26,6 @@ from cilia.runtime.concurrency.time_slice import Steps
 from services.policy.realisation.hosts import HostSequences
 from services.policy.realisation.placement import IdentityPlacement, endpoint_counter
 from services.policy.realisation.sequences import Sequences, Subjects
-from services.policy.realisation.shared_rules import KEPT_CHANGES, AffectedSubjects
 from services.policy.realisation.shared_sets import SharedSetVersions
 
 REMEMBERED_CHANGES: Final = 4096
@@ -43,6 +42,26 @@ ones.
 FEW_SUBJECTS: Final = 32
 """Up to this many subjects are looked up, instead of scanning all the endpoints of a node."""
 NO_SEQUENCES: Final = Sequences()
+KEPT_CHANGES: Final = 8
+"""Each change may affect every identity, so older changes share one set."""
+
+
+class AffectedSubjects:
+    """The subjects of changes, by revision."""
+
+    def __init__(self) -> None:
+        self._recent: dict[Revision, Set[Identity]] = {}
+        self._older: set[Identity] = set()
+
+    def record(self, revision: Revision, subjects: Set[Identity]) -> None:
+        """Record the subjects of the newest change."""
+        self._recent[revision] = subjects
+        if len(self._recent) > KEPT_CHANGES:
+            self._older |= self._recent.pop(next(iter(self._recent)))
+
+    def of(self, revision: Revision) -> Set[Identity]:
+        """Return the subjects of a recorded change; for an old one, those of all old changes."""
+        return self._recent.get(revision, self._older)
 
 
 @dataclass(frozen=True, slots=True)

@@ -11,15 +11,16 @@ nodes.
 
 import time
 from collections import deque
-from collections.abc import AsyncIterator, Iterable, Iterator, Sequence
+from collections.abc import AsyncIterator, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from functools import partial
 from itertools import filterfalse, groupby, islice
 from typing import Final
 
 import msgspec
+from msgspec.structs import replace
 
-from cilia.contracts.explanations import Explained, ExplainFlow
+from cilia.contracts.explanations import Explained, ExplainFlow, Side
 from cilia.contracts.gateway_denials import backends_keys
 from cilia.contracts.gateway_secrets import access_keys
 from cilia.contracts.host_policy import is_host_version
@@ -31,8 +32,9 @@ from cilia.contracts.policy_edits import MAX_IDENTITIES, EditsListed, ListEdits
 from cilia.contracts.principals import Role
 from cilia.contracts.shared_rules import SHARED_RULES
 from cilia.contracts.shared_sets import is_shared_set
-from cilia.contracts.tables import ONE_SHARD, Node, PolicyEntry, PolicyObject, SubjectKey
+from cilia.contracts.tables import ONE_SHARD, Node, PolicyEntry, PolicyObject, SubjectKey, policy_name
 from cilia.model.policy.explain.flow_ends import ENTITIES
+from cilia.model.policy.language.left_out import LEFT_OUT, read_annotation
 from cilia.model.policy.stored.identity_endpoints import EndpointEvent
 from cilia.runtime.concurrency.time_slice import TimeSlice
 from cilia.store.kvstore import Changes, Etcd, Reset
@@ -61,7 +63,6 @@ from services.policy.resolution.gateway_backends import GatewayBackends
 from services.policy.resolution.identity_nodes import IdentityNodes
 from services.policy.resolution.journal import Journal
 from services.policy.resolution.layout import layout_key, shared_epoch
-from services.policy.resolution.omissions import with_omissions
 from services.policy.resolution.remotes import RemoteReader
 from services.policy.resolution.resolver import EngineResolver
 from services.policy.resolution.stored import StoredPolicy
@@ -370,3 +371,15 @@ def _may_mean_node(request: ExplainFlow) -> bool:
 def _changes_prefixes(event: Event) -> bool:
     """Return True if the prefixes table changes. Agents then wait for that revision's policy."""
     return isinstance(event, AddressEvent) or (isinstance(event, IdentityEvent) and event.identity >= PREFIX_SCOPE)
+
+
+def with_omissions(explained: Explained, stored: Mapping[str, StoredPolicy]) -> Explained:
+    """Add a note for each deciding or isolating policy that replaces a refused one."""
+
+    def annotate(side: Side) -> Side:
+        keys = sorted({*side.isolated_by, *(each.policy for each in side.rules)} & stored.keys())
+        marks = ((key, read_annotation(stored[key].row.document, LEFT_OUT)) for key in keys)
+        notes = (f"{policy_name(key)} is partly enforced: {text}" for key, text in marks if text)
+        return replace(side, notes=(*side.notes, *notes))
+
+    return replace(explained, egress=annotate(explained.egress), ingress=annotate(explained.ingress))

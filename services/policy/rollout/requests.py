@@ -1,5 +1,6 @@
 """Handles the agents' reports, and the users' requests about host firewalls."""
 
+import asyncio
 import logging
 import time
 from collections.abc import Collection, Iterable
@@ -22,19 +23,25 @@ from cilia.contracts.host_policy import (
     ListHosts,
     OfferHostVersion,
     VersionPart,
+    digest_of,
     is_host_version,
+    may_have_number,
 )
 from cilia.contracts.ids import NodeName, Revision
 from cilia.contracts.messages import Empty, Problem, ProblemCode
+from cilia.contracts.tables import PolicyObject
+from cilia.model.policy.language.parse import CCNP, CIDR_GROUP
+from cilia.model.policy.stored.policies import prefixes_of
+from cilia.model.policy.stored.recovery import load_policy
 from cilia.runtime.concurrency.notify import finishes_within
 from cilia.runtime.errors import Refused, Unavailable
+from cilia.store.kvstore import Txn, absent, put
 from cilia.store.replica.history import check_text
 from services.policy.changes.errors import ATTEMPTS
 from services.policy.hosts.cache import UNASSIGNED
 from services.policy.hosts.plan import Writes, next_attempt
-from services.policy.hosts.records import Assigned
+from services.policy.hosts.records import Assigned, Version
 from services.policy.resolution.informer import PolicyInformer
-from services.policy.rollout.offers import store_offer
 from services.policy.rollout.writes import catch_up, write_records
 
 log = logging.getLogger(__name__)
@@ -159,3 +166,50 @@ def _first_page(items: Iterable[T]) -> tuple[T, ...]:
             break
         page.append(item)
     return tuple(page)
+
+
+async def store_offer(informer: PolicyInformer, offer: OfferHostVersion) -> HostVersionOffered:
+    """Store what etcd lacks of an offer. This also works during a recovery.
+
+    The report is written with the version, because the leader deletes versions without a node.
+
+    Raises:
+        Refused: The content does not belong to the version's number, or other content has it.
+    """
+    keys, version, writes = informer.keys.hosts, Version(offer.parts, offer.audit), dict[str, object]()
+    if offer.version not in (offer.report.confirmed, offer.report.wanted):
+        raise _invalid("version", offer.version, "is not in the node's report")
+    if not (version.policies and may_have_number(version.digest, offer.version)):
+        raise _invalid("version", offer.version, "is not the number of the offered content")
+    if row := offer.document:
+        digest = digest_of(row)
+        if row.kind not in (CCNP, CIDR_GROUP) or all(each.digest != digest for each in version.parts):
+            raise _invalid("document", row.name, "is not a part of the version")
+        if digest not in informer.hosts.stored.documents:
+            writes[keys.documents + digest] = await asyncio.to_thread(_rebuild, row)
+    stored, version_key = informer.hosts.stored, f"{keys.versions}{offer.version}"
+    if stored.versions.get(offer.version, version) != version:
+        text = f"version {offer.version} is already stored with other content"
+        raise Refused(Problem(ProblemCode.CONFLICT, text, "version", str(offer.version)))
+    if writes or offer.node not in stored.users.get(offer.version, ()) or offer.version not in stored.versions:
+        writes[keys.reports + offer.node] = offer.report
+        if offer.version not in stored.versions:
+            writes[version_key] = version
+        puts = (put(key, json.encode(value)) for key, value in writes.items())
+        conditions, head = () if version_key in stored.values else (absent(version_key),), put(keys.head, b"")
+        outcome = await informer.etcd.txn(Txn(conditions, (*puts, head), (head,)))
+        await informer.reach_hosts(outcome.revision)
+        if not outcome.succeeded:  # the cache now has the version that was stored first
+            return await store_offer(informer, offer)
+    documents = informer.hosts.stored.documents
+    return HostVersionOffered(next((each for each in version.parts if each.digest not in documents), None))
+
+
+def _rebuild(row: PolicyObject) -> PolicyObject:
+    """Return a document without the agent's word for anything that its digest does not cover."""
+    fields = row.kind, "", row.name, row.document
+    return PolicyObject(*fields, prefixes=prefixes_of(load_policy(PolicyObject(*fields)).policy))
+
+
+def _invalid(field: str, value: object, reason: str) -> Refused:
+    return Refused(Problem(ProblemCode.INVALID, f"{field} {value} {reason}", field, str(value)))

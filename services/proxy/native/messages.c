@@ -6,7 +6,7 @@
 #include "library.h"
 
 /* Marks a response that Envoy has made up because the server is gone
- * (services/proxy/resources/reconnection.py). */
+ * (services/proxy/resources/chains.py). */
 #define FAILURE_MARK    ":^^^^^^^^^^^^^^^^^^^^^^^^"
 #define INSPECTED_BYTES 4096
 

@@ -13,7 +13,7 @@ import pytest
 from msgspec.structs import replace
 
 from cilia.cli.localcluster.namespaces import ip
-from cilia.cli.localcluster.offloads import Offload, configure_xdp_peer, set_offload
+from cilia.cli.localcluster.underlay import Offload, configure_xdp_peer, set_offload
 from cilia.contracts.ids import NodeName
 from cilia.kernel.datapath.descriptor import Descriptor
 from cilia.kernel.datapath.links import AttachType, Link, ensure_attached
@@ -23,7 +23,7 @@ from services.agent.base.config import Config
 from services.agent.base.datapath.loader import datapath
 from services.agent.base.datapath.loader.attachments import XDP_LINKS
 from services.agent.base.datapath.loader.devices import NodeDevices
-from services.agent.base.datapath.loader.xdp_hooks import XDP_FLAGS_DRV_MODE, XdpHooks, why_xdp_unsafe
+from services.agent.base.datapath.loader.programs import XDP_FLAGS_DRV_MODE, XdpHooks, why_xdp_unsafe
 from services.agent.base.datapath.netlink.drivers import Driver, netdev_family, read_drivers
 from services.agent.core.balancer.settings import BalancerConfig
 

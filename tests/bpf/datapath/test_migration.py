@@ -33,8 +33,8 @@ from laboratory.datapath.rig import (
     node,
     populate,
 )
+from services.agent.base.datapath.loader.datapath import max_entries, may_have_ipv6
 from services.agent.base.datapath.loader.settings import MapSizes
-from services.agent.base.datapath.loader.sizes import max_entries, may_have_ipv6
 from tests.bpf.datapath.variant import FORMAT_2, SMALLER_NAMES, WIDER_FLOWS, WIDER_POLICY, compile_variant
 from tools.build import ROOT, compile_bpf
 

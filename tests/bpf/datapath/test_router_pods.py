@@ -29,7 +29,7 @@ from laboratory.datapath.rig import (
     mapped,
 )
 from laboratory.service_maps import WEB, service_view, set_services
-from services.agent.core.endpoint.pool_map import write_pools
+from services.agent.core.endpoint.subsystem import write_pools
 from tests.bpf.datapath.test_tunnel_senders import STRANGER, Tunnel, open_tunnel
 
 pytestmark = pytest.mark.usefixtures("one_cpu")

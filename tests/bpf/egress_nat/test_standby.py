@@ -14,7 +14,7 @@ from services.agent.features.egress.gateway.peers import (
     MISSES_UNTIL_STALE,
     PeerSockets,
 )
-from services.agent.features.egress.gateway.reconciler import GroupReconciler
+from services.agent.features.egress.gateway.subsystem import GroupReconciler
 from services.agent.features.egress.source.wire import Wire
 from tests.bpf.egress_nat.network import FLOATING, OWN, source_of
 from tests.bpf.host.machine import SECONDS

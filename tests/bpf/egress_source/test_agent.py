@@ -20,7 +20,7 @@ from laboratory.datapath.packets import sent, udp
 from services.agent.base.datapath.loader.datapath import EGRESS_PATH_ENTRIES, unpin_egress_rules
 from services.agent.core.endpoint.store import Endpoints
 from services.agent.features.egress.source import failover
-from services.agent.features.egress.source.resets import build_keepalive
+from services.agent.features.egress.source.failover import build_keepalive
 from services.agent.features.egress.source.wire import Wire
 from tests.bpf.egress_source.site import GROUP, MAX_RULES, SECONDS, listed_policy, policy, record_of, until
 

@@ -10,7 +10,7 @@ from cilia.abi.structs import Device
 from laboratory.datapath.edge import PEER, Edge, framed
 from laboratory.datapath.rig import A6, EGRESS, TC_ACT_OK, A, mapped
 from laboratory.datapath.talk import Talk
-from services.agent.core.endpoint.pool_map import write_pools
+from services.agent.core.endpoint.subsystem import write_pools
 
 
 @pytest.mark.parametrize("is_ipv6", [False, True])

@@ -18,7 +18,7 @@ from cilia.kernel.datapath.raw_map import RawMap
 from laboratory.datapath import rig
 from laboratory.datapath.namespace import Namespace
 from laboratory.datapath.rig import EGRESS, GATEWAY, INGRESS, NODE, NODE6, OTHER_NODE, W6, A, Pod, W
-from services.agent.base.datapath.loader.host_lookup import ensure_lookup
+from services.agent.base.datapath.loader.host_hooks import ensure_lookup
 from tests.bpf.datapath.test_traffic import move
 
 CONFIRMED, TRIAL = Pod("", 5005, slot=5), Pod("", 5006, slot=6)

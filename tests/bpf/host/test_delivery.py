@@ -10,8 +10,7 @@ from cilia.runtime.netlink.tc import TrafficControl
 from laboratory.datapath import rig
 from laboratory.datapath.packets import udp
 from laboratory.datapath.rig import EGRESS, INGRESS, NODE, NODE6, W
-from services.agent.base.datapath.loader.host_hooks import drop_host_hooks
-from services.agent.base.datapath.loader.host_lookup import LOOKUP_PIN
+from services.agent.base.datapath.loader.host_hooks import LOOKUP_PIN, drop_host_hooks
 from tests.bpf.host.machine import HOST, TRIAL, configure, open_socket
 
 DATAGRAM = socket.SOCK_DGRAM

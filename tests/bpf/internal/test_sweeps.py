@@ -19,8 +19,8 @@ from laboratory.service_maps import service_view, set_services
 from services.agent.base.address import ip_to_int
 from services.agent.core.api.mapview import dump_map
 from services.agent.core.conntrack.gc import FlowTable
+from services.agent.core.flows.records.exporter import name_records
 from services.agent.core.flows.records.meter import TrafficMeter, TrafficReading
-from services.agent.core.flows.records.naming import name_records
 from tests.bpf.datapath.masquerading import idle
 from tests.bpf.datapath.test_quota import Agent
 from tests.bpf.internal.scene import BACK_PORT, FRONT_PORT, PORT, Scene

@@ -4,7 +4,7 @@ from collections.abc import Callable, Sequence
 
 from cilia.contracts.ids import Identity
 from cilia.kernel.datapath.rcu import synchronize_rcu
-from services.agent.core.policy.cleanup import split_at_grace_periods
+from services.agent.core.policy.contents import split_at_grace_periods
 from services.agent.core.policy.instructions import (
     UNREALISED,
     DeleteEntries,

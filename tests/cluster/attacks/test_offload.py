@@ -12,7 +12,7 @@ from scapy.packet import Raw
 
 from cilia.cli.localcluster.cluster import LocalCluster
 from cilia.cli.localcluster.layout import netns_path
-from cilia.cli.localcluster.offloads import Offload, set_offload
+from cilia.cli.localcluster.underlay import Offload, set_offload
 from cilia.runtime.net.netns import inside
 from laboratory.policies import Policies
 from laboratory.pool import Configuration

@@ -7,7 +7,7 @@ from contextlib import closing
 import pytest
 
 from cilia.cli.localcluster.layout import netns_path
-from cilia.cli.localcluster.offloads import Offload, set_offload
+from cilia.cli.localcluster.underlay import Offload, set_offload
 from cilia.runtime.net.netns import inside
 from laboratory.balancing.clients import Flow, ask
 from laboratory.balancing.site import Site

@@ -21,8 +21,7 @@ from services.kubernetes.api.config import ApiConfig
 from services.kubernetes.api.resources import DEFINITIONS, ENDPOINT_SLICES, PODS, SERVICES, Resource
 from services.kubernetes.api.writer import Patch
 from services.kubernetes.definitions import resources as own
-from services.kubernetes.gateways.adoption import DUMMY_ADDRESS, ENDPOINTS
-from services.kubernetes.gateways.infrastructure import BUDGETS, DEPLOYMENTS
+from services.kubernetes.gateways.infrastructure import BUDGETS, DEPLOYMENTS, DUMMY_ADDRESS, ENDPOINTS
 from tests.kubernetes.installation.chart import Json, containers, environment, render, values
 from tests.kubernetes.installation.check_run import CheckRun
 from tests.services.conftest import servers, stage  # noqa: F401

@@ -13,7 +13,7 @@ from cilia.contracts.servers import SERVERS_CONFIG_MAP, SERVERS_FILE, Servers
 from cilia.runtime.errors import Unavailable
 from cilia.store.kvstore import EtcdConfig, connect_kvstore
 from laboratory.programs.servers import free_port
-from services.kubernetes.manager.rollouts import DESIRED_REPLICAS
+from services.kubernetes.manager.leader import DESIRED_REPLICAS
 from tests.kubernetes.installation.chart import render
 from tests.kubernetes.installation.pods import Host
 

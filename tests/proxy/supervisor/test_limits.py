@@ -17,7 +17,7 @@ from cilia.model.http.files import ACCESS_LOG
 from cilia.runtime.net.readiness import readable
 from laboratory.wait import block_until
 from services.agent.core.flows.http.connections import exceeded_limit
-from services.agent.core.flows.http.groups import group_lines
+from services.agent.core.flows.http.requests import group_lines
 from services.proxy.move_table import pack_address
 from tests.proxy.resources.peers import ask
 from tests.proxy.supervisor.node import CLIENT, FIRST, get, listener

@@ -1,6 +1,6 @@
 """Tests that a Node's cordon reaches the nodes table, with a real ipam."""
 
-from cilia.client.status.drains import check_drains
+from cilia.client.status.evaluation import check_drains
 from cilia.contracts.ipam import IPAM_DRAIN, DrainNode
 from cilia.contracts.tables import NODES
 from laboratory.kubernetes.agents import agent, register

@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from cilia.cli.commands.mesh.findings import compare_clusters
+from cilia.cli.commands.mesh.check import compare_clusters
 from cilia.contracts.mesh_service import Counts
 from cilia.store.kvstore import Txn
 from cilia.store.replica.marks import Step, put_mark

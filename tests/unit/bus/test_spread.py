@@ -7,8 +7,7 @@ import pytest
 
 from cilia.bus import BusConfig, open_bus
 from cilia.bus.connection import FIRST_PAUSE_SECONDS, next_server
-from cilia.bus.link import Link
-from cilia.bus.spread import RECENT_SECONDS, ReconnectSpread
+from cilia.bus.link import RECENT_SECONDS, Link, ReconnectSpread
 from laboratory.wait import wait_until
 from tests.unit.bus.test_payload import Known
 

@@ -4,7 +4,7 @@ import promql_parser as promql
 import yaml
 
 from cilia.abi.enums import DropReason
-from services.agent.base.metrics.reasons import DROP_REASON_LABELS
+from services.agent.base.metrics.packets import DROP_REASON_LABELS
 from tests.unit.deploy.monitoring import ALERTS, documented
 from tests.unit.deploy.test_monitoring import promtool
 from tools.interface.__main__ import read_releases

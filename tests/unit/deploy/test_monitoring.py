@@ -14,7 +14,7 @@ import pytest
 import yaml
 from promql_parser import parse
 
-from services.agent.base.metrics.reasons import DROP_REASON_LABELS
+from services.agent.base.metrics.packets import DROP_REASON_LABELS
 from tests.unit.deploy.monitoring import ALERTS, DASHBOARDS, QUERIES, RULES, labels_of
 from tools.dashboards import TARGET, render
 

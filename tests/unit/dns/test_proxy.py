@@ -14,7 +14,7 @@ from cilia.abi.structs import DNS_REQUEST, DnsRequest
 from cilia.model.dns.message import Rcode
 from cilia.runtime.concurrency.cancellation import cancel_all
 from laboratory.dns.streams import Streams, answer, frame, id_and_rcode, query
-from services.dns.proxy import relay, server, session, sockets
+from services.dns.proxy import server, session, sockets
 
 A, AAAA, DENIED = query("Api.test", "A", 1), query("Api.test", "AAAA", 3), query("denied.test", "A", 2)
 
@@ -199,7 +199,7 @@ async def test_dns_proxy_delays_queries_over_in_flight_limit_until_response_arri
 
 
 async def test_dns_proxy_closes_connection_that_sends_no_complete_message(site, monkeypatch):
-    monkeypatch.setattr(relay, "IDLE_SECONDS", 0.05)
+    monkeypatch.setattr("services.dns.proxy.server.IDLE_SECONDS", 0.05)
     client = await site.client()
     client.writer.write(frame(A)[:-1])
     assert await client.receive() == b""

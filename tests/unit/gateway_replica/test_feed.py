@@ -11,8 +11,8 @@ from cilia.model.http.files import LogSettings
 from cilia.runtime.concurrency.time_slice import run_sync
 from services.agent.core.balancer.directory import ServiceView
 from services.agent.core.balancer.eligibility import Place
-from services.agent.features.gateway.backends import select_targets
 from services.agent.features.gateway.feed import HOLD_SECONDS, Feed, NotKnown
+from services.agent.features.gateway.local import select_targets
 from tests.gateway.replica.parts import BASE, WEB, listener, route
 
 NEW = Upstream("shop/new", 80)

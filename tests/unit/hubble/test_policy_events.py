@@ -12,7 +12,7 @@ from cilia.contracts.policy_edits import EditsListed, ListEdits
 from cilia.contracts.subjects import Subjects
 from cilia.contracts.tables import PolicyObject
 from cilia.flows.hubble.notifications import encode_event
-from cilia.flows.hubble.policy_events import PolicyEdits
+from cilia.flows.hubble.observer import PolicyEdits
 from cilia.runtime.errors import NoResponders
 from services.agent.core.events.log import EventLog
 from services.agent.core.events.sources import record_policy_change

@@ -14,7 +14,7 @@ from cilia.runtime.errors import NoResponders, Unknown
 from cilia.store.kvstore import Changes, Event, Record, Reset
 from cilia.store.replica.informer import Informer
 from cilia.table.publisher import TablePublisher
-from services.identity import search
+from services.identity import requests
 from services.identity.cache import IdentityCache
 
 KEYS = Keys("test")
@@ -51,7 +51,7 @@ def test_large_identity_cache_update_yields_only_between_etcd_revisions() -> Non
 async def test_cli_finds_endpoints_by_paged_search_without_reading_all_endpoints(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setattr(search, "PAGE_BYTES", 3000)
+    monkeypatch.setattr(requests, "PAGE_BYTES", 3000)
     monkeypatch.setattr("cilia.client.session.MAX_SUGGESTED", 10)
     index = loaded(PODS[::-1])[0].endpoints
     request = AsyncMock(side_effect=lambda _, asked, *__, **___: run_sync(search.search_endpoints(index, asked.search)))

@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 
 from cilia.contracts.tables import Pool
-from cilia.model.allocation import ports
+from cilia.model.allocation import allocator
 from cilia.model.allocation.errors import BadObject, NoCapacity
 from cilia.runtime.errors import BadConfig
 from cilia.runtime.net.spans import Span, family_of
@@ -131,7 +131,7 @@ def test_cluster_ip_allocation_fails_on_full_range_until_ip_is_freed() -> None:
 
 
 def test_exhausted_node_port_range_is_reported(world: World, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(ports, "NODE_PORT_RANGE", Span(30_000, 30_001))
+    monkeypatch.setattr(allocator, "NODE_PORT_RANGE", Span(30_000, 30_001))
     world.apply(service("a", type="NodePort"), service("b", ports=[{"port": 1, "hostPort": 30_000, "protocol": "UDP"}]))
     with pytest.raises(NoCapacity, match="30000-30001 has no free port"):
         world.apply(service("c", type="NodePort"))

@@ -15,7 +15,7 @@ from cilia.runtime.errors import Refused, Unavailable
 from cilia.store.kvstore import Limits, Txn, TxnResult
 from cilia.store.replica.history import History
 from laboratory.balancing.manifests import address_pool
-from services.loadbalancer.changes.precedence import PRECEDENCE_SECONDS
+from services.loadbalancer.changes.store import PRECEDENCE_SECONDS
 from tests.fakes.clock import in_fake_time, now
 from tests.fakes.etcd import FakeEtcd
 from tests.unit.loadbalancer.replica import running

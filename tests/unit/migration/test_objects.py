@@ -73,7 +73,7 @@ def test_backends_must_fit_into_the_service_maps(check: Check, monkeypatch: pyte
 
 
 def test_entries_must_fit_into_the_policy_map(check: Check, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("cilia.migration.admission.PolicyLimit", SimpleNamespace(ENTRIES=20))
+    monkeypatch.setattr("cilia.migration.report.PolicyLimit", SimpleNamespace(ENTRIES=20))
     cidrs = [f"192.0.2.{each}/32" for each in range(1, 60, 2)]
     assert not failing(check({"a.yaml": policy(f"egress: [{{toCIDR: {cidrs[:2]}}}]")}))
     (finding,) = failing(check({"a.yaml": policy(f"egress: [{{toCIDR: {cidrs}}}]")}))

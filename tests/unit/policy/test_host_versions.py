@@ -24,7 +24,7 @@ from services.policy.hosts.plan import MAX_EARLIER, Planner
 from services.policy.hosts.progress import find_lacking, find_unsettled, with_host_problem
 from services.policy.resolution.confirming_nodes import ConfirmingNodeFinder
 from services.policy.rollout import assembly
-from services.policy.rollout.assigner import HostAssigner
+from services.policy.rollout.assembly import HostAssigner
 from services.policy.rollout.requests import HostRequests
 from services.policy.rollout.writes import catch_up, write_records
 from tests.fakes.etcd import FakeEtcd

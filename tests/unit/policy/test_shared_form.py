@@ -10,9 +10,9 @@ from cilia.runtime.concurrency.time_slice import run_sync
 from cilia.runtime.errors import Refused
 from services.policy.changes.capacity import COUNTED_NODES, PART_POLICIES
 from services.policy.config import Config
-from services.policy.realisation.shared_rules import KEPT_CHANGES
+from services.policy.realisation.ledger import KEPT_CHANGES
 from services.policy.resolution.layout import first_record, layout_key, record_layout, with_form
-from services.policy.secrets.usage import SecretUsage
+from services.policy.secrets.requests import SecretUsage
 from tests.unit.policy.changes_of import endpoint, identity, policy
 from tests.unit.policy.replica import KEYS, put_fact, replica, small_cluster
 from tests.unit.policy.wide import ALL_BUT_PEERS, WIDE_KEY, from_peers, set_form, wide

@@ -38,7 +38,7 @@ BROKEN = {
         "services.agent.core.policy is not allowed to import services.agent.core.ipcache",
     ),
     "services.agent.core.routes.one": (
-        "import services.agent.core.nat.maps",
+        "import services.agent.core.nat.subsystem",
         "services.agent.core.routes is not allowed to import services.agent.core.nat",
     ),
     "services.agent.base.datapath.drift.one": (

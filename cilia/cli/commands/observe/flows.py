@@ -3,18 +3,18 @@
 import argparse
 import asyncio
 import time
+from collections import defaultdict
 from collections.abc import Callable, Sequence
 from typing import Final
 
 from msgspec.structs import replace
 
 from cilia.cli.commands.arguments import Parsers, add_output, leaf_command
-from cilia.cli.commands.observe.backends import read_backend_filters
 from cilia.cli.commands.observe.filters import add_filters
 from cilia.cli.commands.observe.pods import find_pods, read_candidates, require_pods, workloads_of
 from cilia.cli.commands.observe.printer import FlowPrinter
 from cilia.cli.commands.observe.record import add_addresses, fetch_flows
-from cilia.cli.commands.output import inform
+from cilia.cli.commands.output import inform, warn
 from cilia.cli.commands.session import with_session
 from cilia.client.flows.descriptions import DEFAULT_DENY, RULE_DENY, describe_cause, peer_name
 from cilia.client.flows.filters import (
@@ -30,9 +30,10 @@ from cilia.client.flows.filters import (
 from cilia.client.flows.recorded import as_event
 from cilia.client.formatting import format_time
 from cilia.client.session import Session
-from cilia.contracts.flow_events import Flow, FlowFilter
+from cilia.contracts.flow_events import Flow, FlowFilter, PeerFilter
 from cilia.contracts.flows import ListFlows, RecordedFlow
-from cilia.flows.selection import Selection, ends_of
+from cilia.contracts.services import BACKENDS, SERVICES, shard_of
+from cilia.flows.selection import FlowEnd, PeerSelection, Selection, ends_of
 from cilia.runtime.errors import BadInput
 
 UNSUPPORTED_OPTIONS: Final = (
@@ -164,3 +165,25 @@ def _format_cells(flow: RecordedFlow) -> tuple[object, ...]:
     if flow.request:
         destination += f" ({flow.request})"
     return source, destination, *evaluated, flow.count, format_time(flow.first_ns), format_time(flow.last_ns)
+
+
+async def read_backend_filters(session: Session, term: Term, namespaces: Sequence[str]) -> list[FlowFilter]:
+    """Return filters, which are ORed, for the current backends of a term's Services."""
+    selection = PeerSelection(*read_peers(term, namespaces))
+    rows = await session.read(SERVICES)
+    services = {name: row for name, row in rows.items() if selection.matches(FlowEnd("", 0, 0, "", (), name))}
+    addresses = defaultdict[tuple[int, int], list[str]](list)
+    for key in await session.read(BACKENDS, shards={*map(shard_of, services)}) if services else ():
+        for port, target in zip(
+            services[key.service].ports if key.service in services else (), key.ports, strict=False
+        ):
+            if target:
+                addresses[port.protocol, target].append(key.address)
+    if not addresses:
+        warn(f"{term.option} {term.text}: no Service with backends currently matches")
+    filters = []
+    for (protocol, target), some in addresses.items():
+        pods = find_pods(await session.endpoints_at(some), [PeerFilter(pods=("*",))])
+        peers = (PeerFilter(prefixes=tuple(some)), *workloads_of(pods))
+        filters += [side_filter(term.side, replace(peer, ports=(target,)), (protocol,)) for peer in peers]
+    return filters

@@ -3,15 +3,34 @@
 import argparse
 import time
 
-from cilia.cli.commands.arguments import Parsers, add_group, add_listing, add_scope, one_or_all, qualify
-from cilia.cli.commands.secret import changes, encryption
+from cilia.cli.commands.arguments import (
+    Parsers,
+    add_group,
+    add_listing,
+    add_output,
+    add_scope,
+    command,
+    one_or_all,
+    qualify,
+)
+from cilia.cli.commands.output import inform, say
+from cilia.cli.commands.secret import changes
 from cilia.cli.commands.session import with_session
 from cilia.client.formatting import format_age
 from cilia.client.session import Session
 from cilia.contracts.kinds import kind_of, kinds_of
-from cilia.contracts.secrets import POLICY_SECRET_LIST, ListSecrets, SecretSummary
+from cilia.contracts.principals import Role
+from cilia.contracts.secrets import (
+    POLICY_SECRET_ENCRYPTION,
+    POLICY_SECRET_LIST,
+    ListSecrets,
+    SecretsEncryption,
+    SecretSummary,
+    SetSecretsEncryption,
+)
 from cilia.contracts.tables import policy_name
-from cilia.runtime.errors import Unknown
+from cilia.runtime.errors import Failure, NoResponders, Unknown
+from cilia.runtime.pki.sealing import KEY_HOLDERS
 
 
 def add_parser(commands: Parsers) -> None:
@@ -22,7 +41,7 @@ def add_parser(commands: Parsers) -> None:
     for parser in add_listing(subcommands, with_session(show_secrets), SecretSummary, summary, examples):
         add_scope(parser)
     changes.add_subcommands(subcommands)
-    encryption.add_subcommands(subcommands)
+    add_subcommands(subcommands)
 
 
 async def show_secrets(arguments: argparse.Namespace, session: Session) -> None:
@@ -50,3 +69,48 @@ def _format_row(secret: SecretSummary) -> tuple[str, ...]:
     users += f" and {secret.user_count - 2} more" if secret.user_count > 2 else ""
     items = "(missing)" if secret.is_missing else "(cannot be decrypted)" if secret.locked else ",".join(secret.items)
     return secret.name, items, expires, users or "-", secret.author or "-"
+
+
+# ``cilia secret encrypt`` and ``decrypt``: choose how etcd stores secrets and mesh credentials.
+
+
+class StoredSecretsView(SecretsEncryption, frozen=True, kw_only=True):
+    """How one component stores its secrets."""
+
+    component: str
+
+
+def add_subcommands(subcommands: Parsers) -> None:
+    """Add the subcommands."""
+    for name, summary in (
+        ("decrypt", "store secrets unencrypted in etcd, to prepare a rollback to an older release"),
+        ("encrypt", "store secrets encrypted again, which is the default on a cluster with TLS"),
+    ):
+        parser = command(subcommands, name, with_session(convert_secrets), summary, f"  cilia secret {name}\n")
+        parser.set_defaults(encrypts=name == "encrypt")
+        add_output(parser, list[StoredSecretsView])
+
+
+async def convert_secrets(arguments: argparse.Namespace, session: Session) -> None:
+    """Convert the secrets of each component that stores any, and fail if some are left."""
+    request, views, problems = SetSecretsEncryption(arguments.encrypts), [], []
+    for component in KEY_HOLDERS:
+        try:
+            result = await session.call(POLICY_SECRET_ENCRYPTION.of(component), request, timeout=60.0)
+        except NoResponders:
+            if component is not Role.MESH:
+                raise
+            inform("mesh: not running, or of an older release; skipped")
+            continue
+        views.append(StoredSecretsView(result.encrypted, result.clear, result.warning, component=component))
+        if request.is_enabled and result.clear:
+            problems.append(f"{component}: {result.warning}")
+        elif not request.is_enabled and result.encrypted:
+            problems.append(f"{component}: some secrets cannot be decrypted; see 'cilia status'")
+    if arguments.output.is_data:
+        arguments.output.data(views)
+    else:
+        for each in views:
+            say(f"{each.component}: {each.encrypted} encrypted, {each.clear} not encrypted")
+    if problems:
+        raise Failure("\n".join(problems))

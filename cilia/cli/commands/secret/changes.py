@@ -1,10 +1,15 @@
 """``cilia secret apply``, ``create`` and ``delete``: change secrets of policies and gateways."""
 
 import argparse
+import base64
 import os
+import re
 import sys
 from collections.abc import Collection, Iterable, Iterator
+from dataclasses import dataclass
+from difflib import get_close_matches
 from pathlib import Path
+from typing import Final
 
 from cilia.cli.commands.arguments import (
     Parsers,
@@ -18,13 +23,13 @@ from cilia.cli.commands.arguments import (
 from cilia.cli.commands.output import Output, say, warn
 from cilia.cli.commands.policy.changes import await_realised
 from cilia.cli.commands.policy.files import add_file_options, read_files
-from cilia.cli.commands.secret.manifests import SecretManifests
 from cilia.cli.commands.session import with_session
 from cilia.client.session import Session
 from cilia.contracts.agent import AGENT_SECRETS_WAIT, AwaitSecrets
 from cilia.contracts.calls import Call, Q
 from cilia.contracts.ids import Revision
 from cilia.contracts.kinds import kind_of, kinds_of
+from cilia.contracts.names import MAX_TEXT_LENGTH
 from cilia.contracts.secrets import (
     MAX_SECRET_BYTES,
     POLICY_SECRET_APPLY,
@@ -36,8 +41,15 @@ from cilia.contracts.secrets import (
     Secret,
     SecretChanged,
 )
+from cilia.manifests.documents import Field, Mapping
+from cilia.manifests.errors import BadPolicy, without_anchor
+from cilia.manifests.objects import read_name
 from cilia.model.http.policy_secrets import CERTIFICATE, PRIVATE_KEY, InvalidSecret, check_secret
+from cilia.model.policy.language.manifests import Manifests
 from cilia.runtime.errors import BadInput, Failure, Unavailable, Unknown
+
+_FIELDS: Final = ("apiVersion", "kind", "metadata", "type", "data", "stringData", "immutable")
+_KNOWN_PATH: Final = re.compile(rf"(items\[\d+\]\.)?(metadata\.name(space)?|{'|'.join(_FIELDS)})\b")
 
 
 def add_subcommands(group: Parsers) -> None:
@@ -192,3 +204,63 @@ async def _wait_for_agents(arguments: argparse.Namespace, session: Session, name
             f"the change is stored, but {len(late):,} of {len(nodes):,} nodes have not confirmed it; "
             f"see 'cilia status'. {'; '.join(late[:3])}",
         )
+
+
+# Reads Kubernetes Secret manifests. Errors give the place in the file, and never a value.
+
+
+@dataclass(slots=True)
+class SecretManifests(Manifests[Secret]):
+    """Secrets in files."""
+
+    noun = "Secret"
+    kinds = ("Secret",)
+
+    def read(self, source: str, text: str) -> None:
+        """Read one more file."""
+        first = len(self.errors)
+        Manifests.read(self, source, text)
+        self.errors[first:] = map(_redact_error, self.errors[first:])
+
+    def parse(self, at: Field) -> tuple[str, Secret]:
+        """Read and validate a Secret. As in Kubernetes, ``stringData`` overrides ``data``."""
+        body = at.mapping()
+        body.require("kind").one_of(("Secret",))
+        body.only(*_FIELDS).require("apiVersion").one_of(("v1",))
+        name, namespace = read_name(body, self.namespace)
+        items = _read_items(body.inner("data"), is_base64=True) | _read_items(body.inner("stringData"), is_base64=False)
+        if body.read("type", Field.text, "") == "kubernetes.io/tls" and not {CERTIFICATE, PRIVATE_KEY} <= items.keys():
+            body.require("type").refuse(f"kubernetes.io/tls needs the items {CERTIFICATE} and {PRIVATE_KEY}")
+        if body.read("immutable", Field.boolean, False):
+            body.require("immutable").warn("has no effect: the secret can be replaced")
+        secret = Secret(f"{namespace}/{name}", items)
+        try:
+            check_secret(secret)
+        except InvalidSecret as error:
+            at.refuse(f"secret {secret.name}: {error}")
+        return secret.name, secret
+
+    def is_foreign(self, kind: str) -> bool:
+        """Return True unless the kind looks like a misspelling of Secret."""
+        return not get_close_matches(kind[:MAX_TEXT_LENGTH].lower(), ("secret",), 1, 0.8)
+
+
+def _read_items(fields: Mapping, *, is_base64: bool) -> dict[str, bytes]:
+    items = {}
+    if isinstance(fields.at.value, dict) and None in fields.at.value.values():
+        fields.at.refuse('an item has no value (null); give it one, or write "" for an empty value')
+    for name, field in fields:
+        if not isinstance(text := field.value, str):
+            field.refuse("the value must be a string; put it in quotes")
+        try:
+            items[name] = base64.b64decode("".join(text.split()), validate=True) if is_base64 else text.encode()
+        except ValueError:
+            field.refuse("the value is not base64; stringData takes plain text" if is_base64 else "invalid Unicode")
+    return items
+
+
+def _redact_error(error: BadPolicy) -> BadPolicy:
+    """Remove the value and unknown keys: with a wrong indentation, either can be a secret."""
+    known = _KNOWN_PATH.match(error.path)
+    path, place = known[0] if known else "", (error.line, error.column)
+    return BadPolicy(source=error.source, path=path, value=None, reason=without_anchor(error.reason), place=place)

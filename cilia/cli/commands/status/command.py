@@ -6,6 +6,8 @@ import os
 import re
 import shlex
 import sys
+from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
 from functools import partial
 from typing import Final
 
@@ -17,14 +19,14 @@ from cilia.cli.commands.output import Output, hint_if_slow, inform, say
 from cilia.cli.commands.screen import terminal
 from cilia.cli.commands.session import open_session
 from cilia.cli.commands.status import logs
-from cilia.cli.commands.status.local import check_processes
 from cilia.cli.localcluster.discovery import find_cluster
+from cilia.cli.localcluster.procfs import is_running
 from cilia.cli.localcluster.state import ClusterState, load_state
 from cilia.client.formatting import format_age, format_bytes, join_addresses
 from cilia.client.status.connectivity import draw_matrix, find_faults
 from cilia.client.status.evaluation import evaluate_status
 from cilia.client.status.report import Check, Level, StatusReport, Verdict, merge_similar
-from cilia.client.status.responses import collect_status
+from cilia.client.status.responses import StatusResponses, collect_status
 from cilia.contracts.agent import AgentState, AgentStatus
 from cilia.contracts.summaries import SMALL_CLUSTER_NODES
 from cilia.runtime.errors import Unavailable
@@ -163,3 +165,31 @@ def _format_row(agent: AgentStatus) -> tuple[object, ...]:
         join_addresses(agent.ipv4, agent.ipv6),
         ",".join(agent.pod_cidrs),
     )
+
+
+# Checks a local cluster's processes directly, because a process without NATS cannot report.
+
+
+def check_processes(state: ClusterState, responses: StatusResponses | None) -> Iterator[Check]:
+    """Yield a warning for each process that has exited, or is unhealthy and silent on the bus."""
+    running = [name for name, process in state.processes.items() if is_running(process)]
+    for name in state.processes:
+        if name not in running:
+            yield Check("process", Level.WARNING, f"{name} has exited; run 'cilia cluster restart {name}'")
+    if silent := [name for name in running if responses and _is_silent(name, responses)]:
+        from cilia.cli.localcluster.health import find_problem  # a healthy cluster does not load it
+
+        with ThreadPoolExecutor(len(silent)) as threads:
+            problems = threads.map(lambda name: find_problem(state.layout, name, state.processes[name]), silent)
+        for name, problem in zip(silent, problems, strict=True):
+            if problem:
+                yield Check("process", Level.WARNING, f"{name} is running, but unhealthy: {problem}")
+
+
+def _is_silent(process: str, responses: StatusResponses) -> bool:
+    kind, _, name = process.partition("/")
+    if kind == "agent":  # an agent that has never connected is not listed
+        return all(isinstance(each, Unavailable) for node, each in responses.agents.items() if node == name)
+    ending = name.removeprefix("control-plane")  # that process runs the replicas with its number
+    replicas = (each.replica for some in responses.replicas.values() for each in some)
+    return kind == "service" and not any(each.endswith(ending) for each in replicas)

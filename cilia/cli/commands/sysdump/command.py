@@ -11,18 +11,27 @@ from msgspec import Struct
 
 from cilia.cli.commands.arguments import Parsers, add_output, add_repeatable, add_seconds, leaf_command
 from cilia.cli.commands.kubernetes.choice import KUBERNETES, cluster_named, is_kubernetes
-from cilia.cli.commands.kubernetes.programs import programs_for
+from cilia.cli.commands.kubernetes.pods import ALL_COMPONENTS, COMPONENT_LABEL
+from cilia.cli.commands.kubernetes.programs import Programs, programs_for
 from cilia.cli.commands.output import hint_if_slow, inform
 from cilia.cli.commands.session import open_session
 from cilia.cli.commands.sysdump.collection import Collection
-from cilia.cli.commands.sysdump.kubernetes import collect_kubernetes
 from cilia.cli.commands.sysdump.sources import collect_cluster, collect_machine, collect_node
 from cilia.cli.localcluster.discovery import find_cluster
 from cilia.client.session import Session
 from cilia.contracts.ids import NodeName
+from cilia.contracts.servers import SERVERS_CONFIG_MAP
 from cilia.runtime.errors import Failure, Refused, Unavailable
 
 STDOUT: Final = Path("-")
+_LOG_OPTIONS: Final = ("--all-containers", "--prefix", "--timestamps", "--ignore-errors", "--tail=2000")
+COMMANDS: Final = {
+    "workloads.txt": ("get", "deployments,daemonsets,pods,leases", ALL_COMPONENTS, "--output=wide"),
+    "events.txt": ("get", "events", "--output=wide"),
+    "servers.yaml": ("get", f"configmap/{SERVERS_CONFIG_MAP}", "--ignore-not-found", "--output=yaml"),
+    "servers.log": ("logs", f"{ALL_COMPONENTS},{COMPONENT_LABEL} in (server,nats,etcd)", *_LOG_OPTIONS),
+}
+"""File name -> kubectl's arguments. None reads a Secret or a pod's environment."""
 
 
 class Archive(Struct, frozen=True):
@@ -120,3 +129,11 @@ async def _all_nodes(session: Session) -> list[NodeName]:
     except (Refused, Unavailable) as error:
         inform(f"failed to list the nodes: {error}; specify them with --node")
         return []
+
+
+async def collect_kubernetes(programs: Programs, collection: Collection) -> None:
+    """Add the output of each command."""
+    kubectl = programs.with_timeout(collection.seconds).kubectl
+    await asyncio.gather(
+        *(collection.add(f"kubernetes/{name}", asyncio.to_thread(kubectl, *words)) for name, words in COMMANDS.items())
+    )

@@ -8,19 +8,19 @@ import asyncio
 import os
 import struct
 import time
-from collections.abc import AsyncGenerator, Mapping
+from collections.abc import AsyncGenerator, Iterator, Mapping
 from contextlib import suppress
 from ipaddress import IPv6Address
+from pathlib import Path
 from subprocess import PIPE
 from tempfile import TemporaryFile
-from typing import Final
+from typing import Final, NamedTuple
 
 import msgspec
 
-from cilia.cli.commands.trace.kernel import VMLINUX, read_facts
 from cilia.contracts.kernel_drops import EndpointPlace, KernelDrop
 from cilia.contracts.protocols import protocol_name
-from cilia.kernel.datapath.btf import Btf
+from cilia.kernel.datapath.btf import Btf, Kind, Record
 from cilia.kernel.datapath.drops import child
 from cilia.runtime.errors import Unavailable
 
@@ -29,6 +29,13 @@ LINE_BYTES: Final = 1 << 20
 _HEADERS: Final = struct.Struct("=16s16s4sI")
 """The fields of ``struct drop`` in probe.c that follow the drop site."""
 _Row = tuple[str, int, bool, str, int]
+VMLINUX: Final = Path("/sys/kernel/btf/vmlinux")
+_STRUCT_MEMBERS: Final = {
+    "sk_buff": ("dev", "sk", "head", "protocol", "network_header"),
+    "net_device": ("ifindex", "nd_net"),
+    "sock_common": ("skc_net",),
+    "net": ("net_cookie",),
+}
 
 
 async def trace_drops(place: EndpointPlace) -> AsyncGenerator[list[KernelDrop], None]:
@@ -96,3 +103,45 @@ def decode_drop(row: _Row, reasons: Mapping[int, str]) -> KernelDrop:
         source_port=ports[0],
         destination_port=ports[1],
     )
+
+
+# Reads struct offsets and drop reasons from the kernel's BTF, for ``cilia trace``.
+#
+# The probe that traces packet drops needs both, and they differ between kernel versions.
+
+
+class KernelFacts(NamedTuple):
+    """Macro values for probe.c, and the names of the kernel's drop reasons by number."""
+
+    macros: Mapping[str, int]
+    reasons: Mapping[int, str]
+
+
+def read_facts(btf: Btf) -> KernelFacts:
+    """Read the struct offsets and drop reasons from a kernel's BTF.
+
+    Raises:
+        Unavailable: The kernel lacks a required type or member.
+    """
+    named = {each.name: each for each in btf.records.values() if each.kind in (Kind.STRUCT, Kind.ENUM, Kind.TYPEDEF)}
+    try:
+        prototype = btf.records[btf.records[named["btf_trace_kfree_skb"].size].size]
+        macros = {"TRACEPOINT_ARGUMENTS": len(prototype.rest) - 1}  # the first argument is the probe's data
+        for name, members in _STRUCT_MEMBERS.items():
+            offsets = dict(_member_offsets(btf, named[name]))
+            macros |= {f"{name}_{member}".upper(): offsets[member] for member in members}
+        subsystems = (each for name, each in named.items() if each.kind is Kind.ENUM and name.endswith("_drop_reason"))
+        values = [value for each in (*subsystems, named["skb_drop_reason"]) for value in btf.enum(each).values]
+    except KeyError as missing:
+        raise Unavailable("tracing", f"this kernel has no {missing} in its BTF, which 'cilia trace' needs") from None
+    return KernelFacts(macros, {number: name.removeprefix("SKB_DROP_REASON_") for name, number in values})
+
+
+def _member_offsets(btf: Btf, record: Record, base: int = 0) -> Iterator[tuple[str, int]]:
+    """Yield members with their offsets in bytes, also those of anonymous structs and unions."""
+    for name, number, bits in record.rest:
+        offset = base + (bits & 0xFF_FFFF) // 8
+        if name:
+            yield btf.text(name), offset
+        elif btf.records[number].kind in (Kind.STRUCT, Kind.UNION):
+            yield from _member_offsets(btf, btf.records[number], offset)

@@ -11,6 +11,7 @@ from typing import Final
 from cilia.contracts.host_policy import is_host_version
 from cilia.contracts.identities import Reserved, is_reserved
 from cilia.contracts.ids import Identity
+from cilia.contracts.labels import NAMESPACE
 from cilia.contracts.shared_rules import SHARED_RULES, Enforcement
 from cilia.contracts.shared_sets import is_shared_set
 from cilia.contracts.tables import PolicyEntry, PolicyKey
@@ -27,12 +28,13 @@ from cilia.model.policy.engine.host_subjects import HostSubjects
 from cilia.model.policy.engine.layers import Layer, LayerKey, reference_of
 from cilia.model.policy.engine.peer_classes import split_members
 from cilia.model.policy.engine.peer_table import PeerTable
-from cilia.model.policy.engine.rules import Tier
-from cilia.model.policy.engine.selectors import Peer, Selection
+from cilia.model.policy.engine.rules import Operator, Tier
+from cilia.model.policy.engine.selectors import COMMON_KEYS, Peer, Selection, tests_only_labels
 from cilia.model.policy.engine.shared_sets import SharedSets
-from cilia.model.policy.engine.shared_specs import should_share
 
 INIT: Final = Identity(Reserved.INIT)
+MIN_SHARED_SUBJECTS: Final = 256
+"""Number of identities from which a spec is shared although its subjects need a certain label."""
 
 
 class Shards:
@@ -240,3 +242,17 @@ class Shards:
                 else:
                     alike[selectors].append(subject)
         return {min(each): each for each in alike.values()}
+
+
+def should_share(bound: BoundSpec) -> bool:
+    """Return True if a spec has enough subjects to be sent to every agent."""
+    subject = bound.spec.subject
+    needed = [each for each in subject.requirements if each.operator in (Operator.IN, Operator.EXISTS)]
+    if any(each.key == NAMESPACE and len(each.values) == 1 for each in needed):
+        return False
+    is_wide = all(each.key in COMMON_KEYS and not (each.key == NAMESPACE and each.values) for each in needed)
+    return (
+        (is_wide or len(bound.subject.members) >= MIN_SHARED_SUBJECTS)
+        and bound.is_separable
+        and tests_only_labels(subject)
+    )

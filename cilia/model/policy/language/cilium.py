@@ -7,21 +7,30 @@ from functools import partial
 from typing import Final, NamedTuple
 
 from cilia.contracts.layer7 import Layer7Rule
+from cilia.contracts.names import LABEL_IN_WORDS, is_label
 from cilia.contracts.protocols import IpProtocol
+from cilia.contracts.tables import DNS_PROTOCOLS
 from cilia.manifests.documents import Field, Mapping, Value, path_in_object, read_both, read_each
 from cilia.manifests.objects import write_json
-from cilia.model.policy.engine.rules import Ports, Rule, Selector, Spec, split_named_ports
+from cilia.model.dns.patterns import normalize_pattern
+from cilia.model.policy.engine.rules import (
+    ANY_SOURCE,
+    Authentication,
+    Ports,
+    Rule,
+    Selector,
+    ServiceReference,
+    Spec,
+    split_named_ports,
+)
 from cilia.model.policy.engine.unprotected import deny_unprotected
 from cilia.model.policy.language import layer7
 from cilia.model.policy.language.addresses import mark_source_cidr, read_cidr_set, read_prefix, select_prefix
-from cilia.model.policy.language.authentication import read_authentication
 from cilia.model.policy.language.entities import read_entities
 from cilia.model.policy.language.hosts import check_host_rule, warn_of_named_ports
 from cilia.model.policy.language.http import read_layer7
-from cilia.model.policy.language.names import read_dns_rule, read_patterns
-from cilia.model.policy.language.ports import cilium_ports, icmp_types
+from cilia.model.policy.language.ports import cilium_ports, icmp_types, protocol_name
 from cilia.model.policy.language.selectors import cilium_key, read_selector, read_subject, scope_peer, select_nodes
-from cilia.model.policy.language.services import read_service
 
 SECTIONS: Final = ("ingress", "ingressDeny", "egress", "egressDeny")
 MAX_RULES: Final = 5000
@@ -31,6 +40,8 @@ _EGRESS_ONLY: Final = ("Services", "FQDNs")
 _PROTECTION_PATTERN: Final = re.compile(
     r'"authentication":(?!null|\{"mode":"disabled"\})|"originatingTLS":(?!null)|"trustedCA":"[^"]|"mismatch":"(?!LOG")'
 )
+_NAME_RE: Final = re.compile(r"[-_a-zA-Z0-9.]{1,255}")
+_PATTERN: Final = re.compile(r"[-_a-zA-Z0-9.*]{1,255}")
 
 
 class _PortGroup(NamedTuple):
@@ -252,3 +263,101 @@ def _read_port_rule(at: Field, *, namespace: str, egress: bool, deny: bool, has_
     if proxied := read_layer7(body, namespace):
         return _PortGroup(tuple(port for port in numbers if port.protocol == IpProtocol.TCP), proxied=proxied)
     return _PortGroup(*read_dns_rule(body, numbers, has_fqdns=has_fqdns))
+
+
+# Parses a rule's ``authentication`` (docs/guides/authentication.md).
+
+
+def read_authentication(body: Mapping, rule: Rule, *, has_names: bool) -> Rule:
+    """Return the rule with its mode. ``test-always-fail`` makes it a deny rule.
+
+    Args:
+        has_names: The rule has ``toFQDNs`` or a DNS rule.
+    """
+    at = body.get("authentication")
+    if at is None:
+        return rule
+    mode = Authentication(at.mapping().only("mode").require("mode").one_of([each.value for each in Authentication]))
+    if has_names and mode is not Authentication.DISABLED:
+        at.mark_unenforced("cannot be enforced together with toFQDNs or a DNS rule")
+    return replace(rule, authentication=mode, deny=mode is Authentication.ALWAYS_FAIL)
+
+
+# Parses ``toFQDNs`` and DNS rules.
+
+
+def read_patterns(at: Field) -> tuple[str, ...]:
+    """Read ``toFQDNs`` or ``rules.dns`` as distinct, normalized patterns."""
+    return tuple(dict.fromkeys(read_each(at.items(), _read_pattern)))
+
+
+def _read_pattern(at: Field) -> str:
+    body = at.mapping().only("matchName", "matchPattern")
+    name, pattern = body.get("matchName"), body.get("matchPattern")
+    if (name is None) == (pattern is None):
+        at.refuse("needs exactly one of matchName and matchPattern")
+    if name is not None and not _NAME_RE.fullmatch(name.text()):
+        name.refuse("is not a valid DNS name" + ("; use matchPattern for wildcards" if "*" in name.text() else ""))
+    if pattern is not None and not _PATTERN.fullmatch(pattern.text()):
+        pattern.refuse("is not a valid DNS name pattern")
+    return normalize_pattern((name or body.require("matchPattern")).text())
+
+
+def read_dns_rule(body: Mapping, ports: Ports, *, has_fqdns: bool) -> tuple[Ports, tuple[str, ...]]:
+    """Return the ports that an element of ``toPorts`` opens, and the patterns of its DNS rule.
+
+    As in Cilium, ``rules: {}`` and ``dns: []`` are not DNS rules. In a DNS rule, the protocol ANY
+    means UDP and TCP. A rule that cannot work is marked as unenforced instead of being refused,
+    because stored policies may have one.
+
+    Args:
+        ports: The element's ``ports``.
+        has_fqdns: The peers of the rule are ``toFQDNs``.
+    """
+    rules = body.get("rules")
+    if rules is None or rules.mapping().read("http", Field.items, None):
+        return ports, ()
+    patterns: tuple[str, ...] = rules.mapping().read("dns", read_patterns, ())
+    if not ports:
+        rules.mark_unenforced('cannot be enforced without ports, such as {port: "53", protocol: ANY}')
+    elif not patterns:
+        return ports, ()
+    elif has_fqdns:
+        rules.mark_unenforced("cannot be enforced under toFQDNs; move it to a rule that selects the DNS server")
+    elif any(protocol_name(item) not in ("ANY", "UDP", "TCP") for item in body.require("ports").items()):
+        rules.mark_unenforced("DNS rules are enforced on UDP and TCP only")
+    return tuple(port for port in ports if port.protocol in DNS_PROTOCOLS), patterns
+
+
+# Parses ``toServices``. As in Cilium, a reference without a namespace matches all namespaces.
+
+
+def read_service(at: Field) -> ServiceReference:
+    """Read a reference by name or by labels."""
+    body = at.mapping().only("k8sService", "k8sServiceSelector")
+    by_name = body.get("k8sService")
+    if (by_name is None) == (body.get("k8sServiceSelector") is None):
+        at.refuse("needs exactly one of k8sService and k8sServiceSelector")
+    if by_name is not None:
+        fields = by_name.mapping().only("serviceName", "namespace")
+        return ServiceReference(_read_namespace(fields), _read_name(fields.require("serviceName")))
+    fields = body.require("k8sServiceSelector").mapping().only("selector", "namespace")
+    return ServiceReference(_read_namespace(fields), labels=read_selector(fields.require("selector"), _read_key))
+
+
+def _read_namespace(fields: Mapping) -> str:
+    at = fields.get("namespace")
+    return _read_name(at) if at is not None and at.text() else ""
+
+
+def _read_name(at: Field) -> str:
+    if not is_label(at.text()):
+        at.refuse(f"is not a valid name: {LABEL_IN_WORDS}")
+    return at.text()
+
+
+def _read_key(at: Field, text: str) -> tuple[str, str]:
+    source, key = cilium_key(at, text)
+    if source not in ("k8s", ANY_SOURCE):
+        at.refuse(f"Services have no labels from the source {source!r}")
+    return source, key

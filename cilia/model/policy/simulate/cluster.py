@@ -34,6 +34,8 @@ from cilia.model.policy.explain.flow_ends import (
     find_replica,
     find_unknown_pod,
 )
+from cilia.model.policy.explain.host_evaluation import RuleSelector
+from cilia.model.policy.explain.hosts import Firewalls, NodeFirewall
 from cilia.model.policy.explain.names import external_name, read_name
 from cilia.model.policy.explain.packet import Packet
 from cilia.model.policy.explain.prohibited import is_prohibited
@@ -45,7 +47,6 @@ from cilia.model.policy.simulate.description import (
     DescribedService,
     Description,
 )
-from cilia.model.policy.simulate.hosts import describe_firewalls
 
 
 @dataclass(frozen=True, slots=True)
@@ -367,3 +368,12 @@ def _policy_prefixes(policies: Iterable[Policy]) -> set[Prefix]:
 
 def _sort_prefixes(prefixes: Iterable[Prefix]) -> list[Prefix]:
     return sorted(prefixes, key=lambda prefix: (prefix.version, int(prefix.network_address), prefix.prefixlen))
+
+
+def describe_firewalls(description: Description, engine: Engine) -> Firewalls:
+    """Return the firewalls that the nodes have once they have confirmed the engine's policies."""
+    if not description.host_firewall:
+        return Firewalls(otherwise="host policies are not evaluated, because the file lacks 'host_firewall: true'")
+    selector = RuleSelector(engine.policies.values(), engine.mode, audit=engine.audit)
+    labels = {each.name: {HOSTNAME_LABEL: each.name, OS_LABEL: "linux"} | each.labels for each in description.nodes}
+    return Firewalls(True, {node: NodeFirewall(node, own, selector.select(own)) for node, own in labels.items()}.get)

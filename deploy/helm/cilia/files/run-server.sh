@@ -1,5 +1,5 @@
 # run-server.sh DIRECTORY COMMAND...: runs etcd or nats-server while the pod's manager wants it to
-# run. services/kubernetes/manager/processes.py describes the files in DIRECTORY/control.
+# run. services/kubernetes/manager/local.py describes the files in DIRECTORY/control.
 # The idle loop uses only builtins, because starting processes would cost far more.
 control=$1/control
 shift

@@ -2,25 +2,29 @@
 
 import asyncio
 import logging
+from collections.abc import Sequence
 from pathlib import Path
 from typing import Any, Final
 
 import msgspec
 
+from cilia.abi.structs import Event
 from cilia.bus.rpc.calls import BUSY, Calls
 from cilia.bus.rpc.decoding import RequestDecoder, decode_problem
 from cilia.contracts.agent import Call, MonitorFilter
+from cilia.contracts.flow_events import DNS, Flow
 from cilia.contracts.messages import Message, Problem, ProblemCode, Reply
 from cilia.runtime.diagnostics.telemetry import span
 from cilia.runtime.errors import Refused, Unavailable
 from services.agent.core.api.listener import Listener
-from services.agent.core.api.monitor import stream_flows
 from services.agent.core.flows.reader import FlowSignal
 
 log = logging.getLogger(__name__)
 
 LINE_LIMIT: Final = 1 << 20
 MAX_CLIENTS: Final = 128
+MAX_UNREAD_BYTES: Final = 1 << 20
+"""A caller that has more than this unread misses flows. ``Flow.sequence`` shows the gap."""
 
 
 class ApiSocket:
@@ -86,3 +90,26 @@ class ApiSocket:
 
 def _encode_line(message: Any) -> bytes:
     return msgspec.json.encode(message) + b"\n"
+
+
+async def stream_flows(
+    sinks: FlowSignal, wanted: MonitorFilter, reader: asyncio.StreamReader, writer: asyncio.StreamWriter
+) -> None:
+    """Write the matching flows until the caller closes its end or sends anything."""
+
+    def send(_: Sequence[Event], flows: Sequence[Flow]) -> None:
+        if not writer.is_closing() and writer.transport.get_write_buffer_size() < MAX_UNREAD_BYTES:
+            writer.write(b"".join(msgspec.json.encode(flow) + b"\n" for flow in flows if _matches(wanted, flow)))
+
+    sinks.subscribe(send)
+    try:
+        await reader.read(1)
+    finally:
+        sinks.unsubscribe(send)
+
+
+def _matches(wanted: MonitorFilter, flow: Flow) -> bool:
+    kind = flow.http.layer if flow.http else DNS if flow.dns else flow.kind
+    if (wanted.kinds or flow.is_layer7) and kind not in wanted.kinds:
+        return False
+    return not wanted.endpoint or wanted.endpoint in (flow.source_endpoint, flow.destination_endpoint)

@@ -2,13 +2,18 @@
 HTTP.
 """
 
-from collections.abc import Sequence
+import logging
+from collections.abc import Callable, Sequence
 from functools import partial
 from pathlib import Path
 
-from cilia.bus.rpc.calls import serve_node
+from msgspec import Raw
+
+from cilia.bus.rpc.calls import Calls, serve_node
 from cilia.bus.rpc.reports import report_calls
 from cilia.bus.rpc.settings import RunningSettings
+from cilia.contracts.messages import Empty
+from cilia.contracts.summaries import SMALL_CLUSTER_NODES, SummarizedCall, encode_summaries
 from cilia.contracts.tables import ONE_SHARD
 from cilia.runtime.diagnostics.health import serve_health
 from cilia.runtime.diagnostics.metrics import Metrics
@@ -18,15 +23,15 @@ from services.agent.base.datapath.kernel import Kernel
 from services.agent.base.metrics.pressure import MapPressure
 from services.agent.base.subsystem import Subsystem
 from services.agent.core.api.calls import Api
-from services.agent.core.api.readiness import Readiness
 from services.agent.core.api.socket import ApiSocket
 from services.agent.core.api.status import StatusCollector
-from services.agent.core.api.summaries import summarize
 from services.agent.core.endpoint.subsystem import EndpointSubsystem
 from services.agent.core.flows.reader import FlowSignal
 from services.agent.core.ipcache.subsystem import IpcacheSubsystem
 from services.agent.core.node.subsystem import NodeSubsystem
 from services.agent.core.policy.subsystem import PolicySubsystem
+
+log = logging.getLogger(__name__)
 
 
 class _MetricsTls(Subsystem):
@@ -88,3 +93,39 @@ class ApiSubsystem(Subsystem):
                 telemetry.listen, self._metrics, unhealthy, self._why_unready, tls=telemetry
             ),
         }
+
+
+class Readiness:
+    """Responds to ``/healthz?rollout``.
+
+    A ready agent stays ready. The DaemonSet controller replaces all unready old pods together, so a
+    restart of the control plane would otherwise give an untested release to every node.
+    """
+
+    def __init__(self, subsystems: Sequence[Subsystem]) -> None:
+        self._subsystems = subsystems
+        self._is_ready = False
+
+    def why_unready(self) -> str:
+        """Return why the agent has not become ready yet, or an empty string."""
+        if self._is_ready:
+            return ""
+        errors = [error for each in self._subsystems for error in each.errors() if error]
+        reason = "; ".join(errors or filter(None, (each.why_unproven() for each in self._subsystems)))
+        self._is_ready = not reason
+        return reason
+
+
+async def summarize(calls: Calls, count_nodes: Callable[[], int]) -> dict[str, Raw]:
+    """Return the summaries of the agent's own responses; none in a small cluster.
+
+    They let a client show the status of the cluster without sending a request to every agent.
+    """
+    if count_nodes() <= SMALL_CLUSTER_NODES:
+        return {}
+    (_, status), (_, flow_status) = calls[SummarizedCall.STATUS], calls[SummarizedCall.FLOW_STATUS]
+    try:
+        return encode_summaries(await status(Empty()), await flow_status(Empty()))
+    except Exception:  # a broken status report must not make the node stale
+        log.exception("failed to summarize the agent's status; sending the heartbeat without a summary")
+        return {}

@@ -9,14 +9,18 @@ import asyncio
 from collections.abc import Callable, Iterable, Mapping
 from dataclasses import replace
 from functools import partial
+from ipaddress import IPv4Address
 from itertools import islice
 from typing import Any, Final, Self
 
-from cilia.abi.structs import FrontendKey
+from cilia.abi import maps
+from cilia.abi.structs import FrontendKey, IpcacheKey
 from cilia.bus.rpc.calls import Calls
 from cilia.contracts import loadbalancer
 from cilia.contracts.agent import LoopName, LoopStatus
-from cilia.contracts.loadbalancer import AwaitServices, ServicesInForce, ServiceTraced, TraceService
+from cilia.contracts.identities import is_remote_node
+from cilia.contracts.ids import Identity
+from cilia.contracts.loadbalancer import AwaitServices, NodePath, ServicesInForce, ServiceTraced, TraceService
 from cilia.contracts.messages import ProblemCode
 from cilia.contracts.services import BACKENDS, SERVICES, SHARDS, ZONE_LABEL, shard_of
 from cilia.contracts.tables import ONE_SHARD
@@ -28,8 +32,8 @@ from cilia.runtime.errors import Refused
 from cilia.runtime.process.lifecycle import Loop
 from cilia.table.shard import Change
 from cilia.table.stream import TableStream
-from services.agent.base.address import parse_packed
-from services.agent.base.config import Config
+from services.agent.base.address import HOST_BITS, parse_packed
+from services.agent.base.config import Config, NativeFallback, RoutingMode
 from services.agent.base.datapath.kernel import Kernel
 from services.agent.base.subsystem import MapEntryCounters, Subsystem
 from services.agent.core.balancer.change_check import ChangeCheck
@@ -39,7 +43,6 @@ from services.agent.core.balancer.eligibility import Place
 from services.agent.core.balancer.entries import LAYOUTS
 from services.agent.core.balancer.lookup import FrontendLookup
 from services.agent.core.balancer.maps import ServiceMaps
-from services.agent.core.balancer.node_paths import NodePaths
 from services.agent.core.balancer.reconciler import ServiceReconciler
 from services.agent.core.balancer.tracer import Tracer
 from services.agent.core.node.subsystem import NodeSubsystem
@@ -228,3 +231,39 @@ class BalancerSubsystem(Subsystem):
         else:
             await self.reconciler.wait_realised({*wanted.services, *wanted.backends})
         await self.before_acknowledgement.emit()
+
+
+class NodePaths:
+    """Follows ``is_non_masquerade()`` of bpf/lib/nat/masquerade.h. Addresses are packed."""
+
+    def __init__(self, config: Config, kernel: Kernel) -> None:
+        self._config, self._kernel = config, kernel
+        self._ipcache = kernel.objects.map(maps.IPCACHE)
+
+    def close(self) -> None:
+        """Close the map."""
+        self._ipcache.close()
+
+    def is_other_node(self, address: bytes) -> bool:
+        """Return True if another node has an address."""
+        entry = self._ipcache.lookup(IpcacheKey(HOST_BITS, address))
+        return entry is not None and is_remote_node(Identity(entry.identity))
+
+    def find(self, address: bytes) -> NodePath:
+        """Return how a pod's new connection reaches an address of another node."""
+        key = IpcacheKey(HOST_BITS, address)
+        entry = self._ipcache.lookup(key)
+        if self._config.host_firewall or not self._is_behind_tunnel(entry.tunnel if entry else 0):
+            return NodePath.ROUTED
+        with self._kernel.objects.map(maps.NON_MASQUERADE) as excluded:
+            is_masqueraded = self._config.masquerade and excluded.lookup(key) is None
+        if is_masqueraded:
+            return NodePath.MASQUERADED
+        return NodePath.ROUTED if self._kernel.devices.encryption.encrypts else NodePath.REFUSED
+
+    def _is_behind_tunnel(self, node: int) -> bool:
+        if self._config.routing is not RoutingMode.NATIVE:
+            return True
+        devices = self._kernel.devices
+        link = devices.subnets.get(4) if self._config.native_fallback is NativeFallback.TUNNEL else None
+        return bool(node) and (devices.encryption.encrypts or (link is not None and IPv4Address(node) not in link))

@@ -12,26 +12,30 @@ covers a node's pods and, if the node may have a host policy, its own addresses.
 
 import asyncio
 import logging
-from collections.abc import Awaitable, Callable, Collection, Iterator, Mapping
+from collections.abc import Awaitable, Callable, Collection, Iterable, Iterator, Mapping
 from contextlib import nullcontext
 from dataclasses import dataclass, field
 from heapq import nsmallest
 from typing import Final
 
 from cilia.bus import Bus
-from cilia.contracts.agent import AwaitAddresses
+from cilia.bus.rpc.fanout import Fanout
+from cilia.contracts.agent import AGENT_ADDRESSES_WAIT, AwaitAddresses
 from cilia.contracts.ids import EndpointId, Identity, NodeName, Revision
+from cilia.contracts.messages import Empty
+from cilia.contracts.realisation import POLICY_KNOWN, ConfirmingNodes, WaitKnown
 from cilia.contracts.tables import ONE_SHARD, Node
 from cilia.kernel.datapath.errors import MapFull
 from cilia.runtime.concurrency.notify import AsyncSignal, Wakeup
 from cilia.runtime.concurrency.time_slice import TimeSlice
+from cilia.runtime.errors import Failure, Refused, Unavailable
 from cilia.table.subscriber import TableSubscriber
 from services.agent.base.address import Prefix, ip_to_int
 from services.agent.base.datapath.drift.loop import differences, read_between_writes
 from services.agent.base.datapath.drift.reporter import Drift
-from services.agent.core.endpoint.confirmations import list_confirming_nodes, request_confirmations
 from services.agent.core.endpoint.hold_map import HeldBlocks, HoldMap
 from services.agent.core.endpoint.previous_owners import PreviousOwner, PreviousOwners
+from services.agent.core.endpoint.publication import RESPONSE_MARGIN_SECONDS
 from services.agent.core.endpoint.store import Endpoints, Pod
 from services.agent.core.node.blocks import blocks_of
 
@@ -51,6 +55,8 @@ MANY_NODES: Final = 1024
 LARGE_RETRIES: Final = 2
 MAX_COMPARED_ENTRIES: Final = 1024
 """The drift check decodes a larger map only if its digest is wrong."""
+LIST_SECONDS: Final = 1.0
+CONFIRM_SECONDS: Final = 2.0
 
 
 @dataclass(eq=False, slots=True)
@@ -333,3 +339,43 @@ class TrafficHolds:
 def _join_few(names: Collection[str]) -> str:
     more = f" (and {len(names) - MAX_LISTED_NAMES} more)" if len(names) > MAX_LISTED_NAMES else ""
     return ", ".join(nsmallest(MAX_LISTED_NAMES, names)) + more
+
+
+# Finds the nodes that must confirm a pod's identity, and requests their confirmations.
+
+
+async def list_confirming_nodes(
+    bus: Bus, pod: Pod, revision: Revision, previous_labels: Iterable[tuple[str, ...]]
+) -> ConfirmingNodes | None:
+    """Return the nodes that must confirm a pod; None if the policy component does not respond.
+
+    Args:
+        revision: Revision of the pod's row.
+        previous_labels: The label sets that other nodes may still associate with its addresses.
+    """
+    request = WaitKnown(pod.identity, revision, 0.0, list_confirming=True, previous_labels=tuple(previous_labels))
+    try:
+        return await bus.call(POLICY_KNOWN, request, timeout=LIST_SECONDS)
+    except (Refused, Unavailable) as error:
+        log.info("failed to find the nodes whose policies restrict endpoint %s: %s", pod.full_name, error)
+        return None
+
+
+async def request_confirmations(bus: Bus, pod: Pod, revision: Revision, nodes: Collection[NodeName]) -> set[NodeName]:
+    """Return those of some nodes that apply the right rules to a pod's addresses.
+
+    Args:
+        revision: The first revision whose resolved policy includes the pod's identity.
+    """
+    addresses = tuple(filter(None, pod.addresses))
+    request = AwaitAddresses(addresses, pod.identity, CONFIRM_SECONDS - RESPONSE_MARGIN_SECONDS, revision)
+    confirmed = set[NodeName]()
+
+    def report(node: NodeName, outcome: Empty | Failure) -> None:
+        if isinstance(outcome, Empty):
+            confirmed.add(node)
+
+    await Fanout(bus, AGENT_ADDRESSES_WAIT, request, has_short_slices=True).stream(
+        sorted(nodes), CONFIRM_SECONDS, report
+    )
+    return confirmed

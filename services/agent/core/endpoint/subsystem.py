@@ -2,43 +2,96 @@
 cluster.
 """
 
+import asyncio
+import logging
 import random
-from collections.abc import Collection, Iterable
+from collections.abc import Callable, Collection, Iterable
 from contextlib import ExitStack
 from functools import partial
 from pathlib import Path
-from typing import Self
+from typing import Final, Self
 
+from cilia.abi import maps
+from cilia.abi.structs import IpcacheKey
 from cilia.contracts.agent import LoopName, LoopStatus
 from cilia.contracts.ids import Identity, NodeName
 from cilia.contracts.networks import has_isolation
+from cilia.contracts.tables import Pool
+from cilia.kernel.datapath.objects import LoadedObject
+from cilia.runtime.concurrency.notify import Signal, Wakeup
 from cilia.runtime.diagnostics.metrics import Metrics, Series
+from cilia.runtime.net.netns import NoNetworkNamespace, boot_id
+from cilia.runtime.netlink.requests import RTM_DELLINK
 from cilia.runtime.process.lifecycle import Loop
-from services.agent.base.address import ip_to_int
+from services.agent.base.address import ip_to_int, pack_ip, prefix
 from services.agent.base.config import Config
 from services.agent.base.datapath.drift.loop import DriftCheck
 from services.agent.base.datapath.kernel import Kernel
+from services.agent.base.datapath.netlink.notifications import Subject
+from services.agent.base.errors import AgentError, UnknownBlock
 from services.agent.base.subsystem import Subsystem
 from services.agent.core.conntrack.gc import ConntrackGc
 from services.agent.core.endpoint.drift import EndpointDrift, LinkDrift
 from services.agent.core.endpoint.hold_map import HoldMap
 from services.agent.core.endpoint.holds import TrafficHolds
+from services.agent.core.endpoint.host_ends import DELETIONS, SUBJECTS, HostEndDrift
 from services.agent.core.endpoint.lifecycle import EndpointLifecycle
-from services.agent.core.endpoint.link_watch import LinkWatch
 from services.agent.core.endpoint.maps import EndpointMap
 from services.agent.core.endpoint.parts import LifecycleDeps, WorkerLinks
-from services.agent.core.endpoint.pool_map import write_pools
 from services.agent.core.endpoint.previous_owners import OWNERS_FILE, PreviousOwners
 from services.agent.core.endpoint.publication import EndpointPublisher
 from services.agent.core.endpoint.records import PodRecords
 from services.agent.core.endpoint.removals import RemovalQueue
 from services.agent.core.endpoint.republication import OwnRows, Republisher
-from services.agent.core.endpoint.restore import restore
+from services.agent.core.endpoint.stages import RestoreAction, choose_restore_action, host_interface
 from services.agent.core.endpoint.store import LAST_ID, Endpoints, Pod
 from services.agent.core.endpoint.veth import PodLinks
 from services.agent.core.ipcache.subsystem import IpcacheSubsystem
 from services.agent.core.node.subsystem import NodeSubsystem
 from services.agent.core.policy.reconciler import PolicyReconciler
+
+DEBOUNCE_SECONDS: Final = 0.1
+log = logging.getLogger(__name__)
+
+
+class LinkWatch:
+    """Triggers the check of pod links. The supervisor runs ``run`` and ``watch_host_ends``.
+
+    Attributes:
+        damaged: Emitted before the host's ends are checked.
+    """
+
+    def __init__(self, kernel: Kernel, endpoints: Endpoints) -> None:
+        self.host_ends = HostEndDrift(endpoints, kernel.links.run)
+        self.damaged = Signal[[]]()
+        self._kernel = kernel
+        self._notifications = kernel.monitor(Subject.LINKS, RTM_DELLINK)
+        self._gone = Wakeup()
+
+    def close(self) -> None:
+        """Close the netlink socket."""
+        self._notifications.close()
+
+    async def wait_for_change(self, seconds: float) -> None:
+        """Wait for ``seconds``, or until a device or a part of its configuration is deleted."""
+        await self._gone.wait(seconds)
+        if self.host_ends.is_due:
+            await asyncio.sleep(DEBOUNCE_SECONDS)
+            self.damaged.emit()
+
+    async def run(self) -> None:
+        """Receive notifications about deleted devices until cancelled."""
+        await self._notifications.watch(self._gone.set)
+
+    async def watch_host_ends(self) -> None:
+        """Receive notifications about deleted routes, neighbours and qdiscs until cancelled."""
+        with self._kernel.monitor(SUBJECTS, DELETIONS, self.host_ends.ignores) as notifications:
+            self._record_damage()  # for changes while no agent ran
+            await notifications.watch(self._record_damage)
+
+    def _record_damage(self) -> None:
+        self.host_ends.is_due = True
+        self._gone.set()
 
 
 class PodStore:
@@ -225,3 +278,74 @@ class EndpointSubsystem(Subsystem):
         counts = {"ready": self.count_ready(), "disconnecting": sum(pod.disconnecting for pod in self.endpoints)}
         counts["waiting-to-regenerate"] = len(self.endpoints) - sum(counts.values())
         return (({"endpoint_state": state}, count) for state, count in counts.items())
+
+
+def write_pools(objects: LoadedObject, invalidate: Callable[[], None], pools: Iterable[Pool]) -> None:
+    """Replace the map's entries. If any has changed, ``invalidate`` the flows' verdicts."""
+    listed = list(pools)
+    outside = dict.fromkeys(("::/0", *(cidr for pool in listed for cidr in pool.excluded)), 0)
+    values = outside | {cidr: 1 for pool in listed for cidr in pool.cidrs}
+    wanted = {_key(cidr): value for cidr, value in values.items()}
+    with objects.map(maps.POD_POOLS) as table:
+        found = dict(table.items())
+        missing = (each for each in wanted.items() if found.get(each[0]) != each[1])
+        table.update_many(sorted(missing, reverse=True))  # ::/0 last, because it admits the rest
+        table.delete_many(found.keys() - wanted.keys())
+    if found != wanted:
+        invalidate()
+
+
+def _key(cidr: str) -> IpcacheKey:
+    parsed = prefix(cidr)
+    return IpcacheKey(parsed.length, pack_ip(parsed.address))
+
+
+async def restore(parts: LifecycleDeps, lifecycle: EndpointLifecycle) -> None:
+    """Keep intact endpoints, and recreate missing links.
+
+    Remove map entries that have no record, and endpoints from before a reboot.
+    """
+    for endpoint in parts.records.lost:
+        log.error("removing endpoint %d: all its state files are corrupt", endpoint)
+        await parts.links.disconnect(host_interface(endpoint))
+    stale = set(parts.table.entries)
+    for pod in parts.endpoints:
+        try:
+            parts.pool.claim(pod.addresses)
+        except UnknownBlock as error:
+            log.debug("%s", error)
+        connected = await _ensure_connected(pod, parts, lifecycle)
+        if connected is None:
+            await lifecycle.disconnect(pod)
+        elif connected.identity:
+            stale.difference_update(connected.address_ints)
+            if _was_being_relabelled(connected, parts):
+                parts.holds.resume(connected)
+            lifecycle.add_to_maps(connected)
+    for address in stale:
+        parts.table.remove(address)
+    for released in parts.pool.recently_released():  # the previous agent may have ended before its sweep
+        parts.purge_flows(ip_to_int(released))
+
+
+def _was_being_relabelled(pod: Pod, parts: LifecycleDeps) -> bool:
+    """Return True if the kernel has another identity for a pod than its record."""
+    entries = filter(None, map(parts.table.entries.get, pod.address_ints))
+    return any(entry.identity != pod.identity for entry in entries)
+
+
+async def _ensure_connected(pod: Pod, parts: LifecycleDeps, lifecycle: EndpointLifecycle) -> Pod | None:
+    """Return a recorded pod, recreating its link if needed; None if it must be removed."""
+    match choose_restore_action(pod, await parts.links.ifindex(pod.host_interface), boot_id()):
+        case RestoreAction.KEEP:
+            return pod
+        case RestoreAction.DISCONNECT:
+            return None
+        case RestoreAction.CONNECT:
+            try:
+                pod = await lifecycle.create_link(pod)
+            except (AgentError, NoNetworkNamespace) as error:
+                log.warning("failed to restore endpoint %s, removing it: %s", pod.full_name, error)
+                return None
+            lifecycle.save_record(pod)
+            return pod

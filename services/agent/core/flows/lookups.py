@@ -21,10 +21,8 @@ from cilia.kernel.datapath.clock import ktime_ns
 from services.agent.base.address import HOST_BITS, Prefix, cidr_of, ip_to_int, is_ipv4, prefix, unpack_ip
 from services.agent.core.endpoint.store import Endpoints, Pod
 from services.agent.core.flows.aggregation import NamedPorts
-from services.agent.core.flows.clusters import RemoteClusters
 from services.agent.core.flows.local_pods import LocalPods
 from services.agent.core.flows.naming import BackendServices, Peer
-from services.agent.core.flows.prefix_labels import PrefixLabels
 from services.agent.core.node.directory import NameDirectory, Subject
 from services.agent.core.node.remote_pods import RemotePod
 
@@ -49,6 +47,7 @@ _verdict: Final = attrgetter("reason", "audited", "cookie", "direction", "identi
 _parse_ip = lru_cache(maxsize=8192)(ip_to_int)
 _cidr = lru_cache(maxsize=8192)(cidr_of)
 _labels = lru_cache(maxsize=1024)(labels_in_flows)
+_prefix = lru_cache(maxsize=4096)(prefix)
 
 
 class NameLookup:
@@ -290,3 +289,51 @@ def _device_name(index: int) -> str:
 
 def _address(event: Event, end: int) -> int:
     return unpack_ip(event.destination if end else event.source)
+
+
+class RemoteClusters:
+    """An index of the mesh's remote clusters, by cluster ID and by pod network."""
+
+    def __init__(self, rows: Iterable[Cluster]) -> None:
+        remotes = [row for row in rows if not row.is_local]
+        self._shift = remotes[0].numbering.shift if remotes else 0
+        self._by_id = {row.cluster_id: row for row in remotes}
+        self._networks = [(prefix(network), row) for row in remotes for network in row.pod_networks]
+        self.unknown_pods = frozenset(row.numbering.unknown_pod for row in remotes)
+
+    def find(self, identity: int, address: int) -> Cluster | None:
+        """Return the remote cluster of a pod, by its identity or, if that is 0, by its address."""
+        if identity:
+            return self._by_id.get(identity >> self._shift) if is_pod(Identity(identity)) else None
+        return next((row for network, row in self._networks if network.holds(Prefix(address))), None)
+
+
+class PrefixLabels:
+    """An index of the prefixes table by identity, rebuilt when it turns out to be out of date."""
+
+    def __init__(self, rows: Callable[[], Mapping[str, PrefixRow]]) -> None:
+        self._rows = rows
+        self._cidrs: dict[int, str] = {}
+        self._may_rebuild = True
+
+    def begin_batch(self) -> None:
+        """Allow one more rebuild, so that events with a deleted identity stay cheap."""
+        self._may_rebuild = True
+
+    def find(self, identity: int, address: int) -> tuple[str, ...]:
+        """Return the label of the longest prefix in a policy that has the address, if any."""
+        if int(identity) not in prefix_range():
+            return ()
+        rows = self._rows()
+        row = rows.get(self._cidrs.get(identity, ""))
+        if (row is None or row.identity != identity) and self._may_rebuild:
+            self._cidrs, self._may_rebuild = {each.identity: cidr for cidr, each in rows.items()}, False
+        cidr = self._cidrs.get(identity)
+        return (_label(cidr),) if cidr and _prefix(cidr).holds(Prefix(address)) else ()
+
+
+@lru_cache(maxsize=4096)
+def _label(cidr: str) -> str:
+    """Spell a prefix as Cilium does: dashes replace colons, but never begin or end the address."""
+    address, _, length = cidr.replace(":", "-").partition("/")
+    return f"cidr:{'0' * address.startswith('-')}{address}{'0' * address.endswith('-')}/{length}"

@@ -4,30 +4,34 @@ subscribes to the control plane's data.
 
 import asyncio
 import logging
-from collections.abc import Iterable, Mapping
+from collections.abc import Awaitable, Callable, Iterable, Mapping
 from functools import partial
 from pathlib import Path
 from typing import Any, Final
 
+from cilia.abi import maps
+from cilia.abi.enums import GatewayFamily
 from cilia.bus import Bus
 from cilia.contracts.agent import LoopName, LoopStatus, TableStatus
 from cilia.contracts.ids import NodeName, Revision
 from cilia.contracts.ipam import RegisterNode
 from cilia.contracts.mesh import CLUSTERS, REMOTE_NODES
 from cilia.contracts.tables import ONE_SHARD, Node, Pool
+from cilia.envoy.program import EnvoyProgram
+from cilia.kernel.datapath.objects import LoadedObject
 from cilia.runtime.concurrency.notify import Signal
 from cilia.runtime.diagnostics.metrics import Metrics
 from cilia.runtime.process.lifecycle import Loop
 from cilia.table.shard import Change
 from cilia.table.subscriber import TableSubscriber
-from services.agent.base.address import ip_to_int
+from services.agent.base.address import ip_text, ip_to_int, is_ipv4, pack_ip, unpack_ip
 from services.agent.base.config import Config, RoutingMode
+from services.agent.base.datapath.drift.loop import differences, read_between_writes
+from services.agent.base.datapath.drift.reporter import Drift
 from services.agent.base.datapath.kernel import Kernel
 from services.agent.base.datapath.loader.devices import set_gateways
 from services.agent.base.subsystem import Subsystem
 from services.agent.core.node.directory import NameDirectory
-from services.agent.core.node.envoy_presence import EnvoyPresence
-from services.agent.core.node.gateways import GatewayMap
 from services.agent.core.node.pool import Addresses, AddressPool
 from services.agent.core.node.registration import MEMBERSHIP_FILE, Registration
 from services.agent.core.node.releases import RELEASES_FILE, read_releases, write_releases
@@ -38,6 +42,9 @@ log = logging.getLogger(__name__)
 REPORT_SECONDS: Final = 30.0
 POOLS_SECONDS: Final = 5.0
 """How long a registration waits for the pools table."""
+CHECK_SECONDS: Final = 15.0
+RETRY_CHECKS: Final = 20
+"""Checks between two reports while the node's row disagrees. An older ipam drops the field."""
 
 
 class NodeSubsystem(Subsystem):
@@ -205,3 +212,87 @@ def _table_status(name: str, table: Any) -> TableStatus:
         sequence=max((table.sequence(shard) for shard in shards), default=0),
         resyncs=table.counters.requests,
     )
+
+
+class EnvoyPresence:
+    """Looks for a program by its path, or by its name in PATH.
+
+    Envoy can therefore be installed without restarting the agent.
+    """
+
+    def __init__(self, program: str) -> None:
+        self._name, self._program = program, EnvoyProgram()
+        self._problem = self._program.check_now(program)
+        self.is_installed = self._in_row = not self._problem
+        self._checks_until_retry = 0
+
+    def warnings(self) -> list[str]:
+        """Return why an installed Envoy is unusable. A missing one is no problem by itself."""
+        return [f"HTTP and TLS rules cannot be used: {self._problem}"] if self._problem and self._program.exists else []
+
+    def set_node_row(self, row: Node) -> None:
+        """Record the node's own row in the nodes table."""
+        self._in_row = row.has_envoy
+
+    async def check(self) -> bool:
+        """Look for the program again, and return True if the result must be reported."""
+        self._problem = await self._program.check(self._name)
+        before, self.is_installed = self.is_installed, not self._problem
+        self._checks_until_retry -= 1
+        if self.is_installed == before and (self._in_row == before or self._checks_until_retry > 0):
+            return False
+        self._checks_until_retry = RETRY_CHECKS
+        return True
+
+    async def run(self, registration: Registration) -> None:
+        """Report changes until cancelled."""
+        while True:
+            await asyncio.sleep(CHECK_SECONDS)
+            if await self.check():
+                registration.report_envoy(has_envoy=self.is_installed)
+
+
+# Maintains cilia_gateways, the BPF map of the pods' gateway addresses. The BPF programs answer ARP
+# and NDP for these addresses.
+
+
+class GatewayMap:
+    """The map cilia_gateways, which holds the pods' gateway for each address family.
+
+    ``read`` has its own file descriptor, so it may run outside the writer's thread, but only in one
+    thread at a time.
+    """
+
+    def __init__(self, objects: LoadedObject) -> None:
+        self._map, self._read_map = objects.map(maps.GATEWAYS), objects.map(maps.GATEWAYS)
+        self._entries: dict[GatewayFamily, int] = {}
+        self._writes = 0
+
+    def close(self) -> None:
+        """Close the map's file descriptors."""
+        self._map.close()
+        self._read_map.close()
+
+    def write(self, gateways: Iterable[int]) -> None:
+        """Set the gateways for which the programs answer ARP and NDP, at most one per family."""
+        for gateway in gateways:
+            family = GatewayFamily.IPV4 if is_ipv4(gateway) else GatewayFamily.IPV6
+            self._map.update(family, pack_ip(gateway))
+            self._entries[family] = gateway
+        self._writes += 1
+
+    def read(self) -> dict[GatewayFamily, int]:
+        """Return the gateways in the kernel, for the families that the agent has written."""
+        found = ((family, self._read_map.lookup(family)) for family in tuple(self._entries))
+        return {family: unpack_ip(value) for family, value in found if value is not None}
+
+    async def check_drift(self, in_thread: Callable[..., Awaitable[Any]]) -> list[Drift]:
+        """Check and repair the map once, and return the differences."""
+        found = await read_between_writes(lambda: in_thread(self.read), lambda: self._writes)
+        wrong = {} if found is None else differences(found, self._entries)
+        if wrong:
+            self.write([written for _, written in wrong.values() if written is not None])
+        described = (
+            f"gateway was {ip_text(present or 0)}, not {ip_text(written or 0)}" for present, written in wrong.values()
+        )
+        return [Drift("gateways", tuple(described))]

@@ -1,25 +1,35 @@
 """Policy subsystem: programs the policy maps for local identities, and checks them for drift."""
 
-from collections.abc import Callable, Collection, Iterable
+import logging
+import time
+from collections.abc import Callable, Collection, Iterable, Mapping
+
+import msgspec
 
 from cilia.abi import maps
 from cilia.abi.enums import AutomatonLimit
+from cilia.bus import Bus
 from cilia.contracts.agent import LoopName, LoopStatus
-from cilia.contracts.ids import Identity
+from cilia.contracts.ids import Identity, NodeName, Revision
+from cilia.contracts.realisation import Acknowledgement
+from cilia.contracts.shared_sets import is_shared_set
 from cilia.kernel.datapath.rcu import synchronize_rcu
+from cilia.runtime.concurrency.notify import Signal
 from cilia.runtime.diagnostics.metrics import Metrics
+from cilia.runtime.errors import Unavailable
 from cilia.runtime.process.lifecycle import Loop
 from services.agent.base.config import Config
 from services.agent.base.datapath.kernel import Kernel
 from services.agent.base.subsystem import MapEntryCounters, Subsystem
 from services.agent.core.node.subsystem import NodeSubsystem
-from services.agent.core.policy.acknowledgements import Acknowledgements
 from services.agent.core.policy.automata import Automata
 from services.agent.core.policy.automaton_maps import AutomatonMaps
 from services.agent.core.policy.drift import PolicyDrift
 from services.agent.core.policy.maps import PolicyMaps
 from services.agent.core.policy.peers import PeerAddresses
 from services.agent.core.policy.reconciler import PolicyReconciler
+
+log = logging.getLogger(__name__)
 
 
 class PolicySubsystem(Subsystem):
@@ -121,3 +131,42 @@ class PolicySubsystem(Subsystem):
             maps.DNS_STATES.name: self._automaton_maps.pages,
             maps.DNS_PATTERNS.name: self._automaton_maps.count_patterns,
         }
+
+
+class Acknowledgements:
+    """Publishes acknowledgements. The next one for the same identity supersedes a lost one.
+
+    Args:
+        count_endpoints: Returns the number of local endpoints with any of some identities.
+        capacity: Maximum number of entries in the node's policy map.
+        condense: Returns the sequences that stand for the enforced ones in a message.
+    """
+
+    def __init__(
+        self,
+        bus: Bus,
+        node: NodeName,
+        count_endpoints: Callable[[Collection[Identity]], int],
+        capacity: int,
+        condense: Callable[[Mapping[Identity, Revision]], dict[Identity, Revision]] = dict,
+    ) -> None:
+        self._bus = bus
+        self._node = node
+        self._count_endpoints = count_endpoints
+        self._capacity = capacity
+        self._condense = condense
+        self.realised = Signal[Mapping[Identity, Revision]]()
+
+    async def publish(self, sequences: Mapping[Identity, Revision]) -> None:
+        """Publish the policy sequence that is now enforced for each identity."""
+        if subjects := {each: sequence for each, sequence in sequences.items() if not is_shared_set(each)}:
+            self.realised.emit(subjects)
+        news = self._condense(sequences)
+        if not self._bus.connected:
+            return
+        concerned = self._count_endpoints(sequences)
+        message = Acknowledgement(self._node, news, concerned, time.time_ns(), self._capacity)
+        try:
+            await self._bus.publish(self._bus.subjects.ack(self._node), msgspec.json.encode(message))
+        except Unavailable as error:
+            log.debug("failed to publish a policy acknowledgement: %s", error)

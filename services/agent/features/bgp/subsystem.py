@@ -6,18 +6,32 @@ It is idle on a node that has never had a BGP peer.
 import asyncio
 import logging
 import math
-from collections.abc import Iterable, Sequence
+from collections.abc import Collection, Iterable, Mapping, Sequence
+from contextlib import suppress
+from pathlib import Path
 from typing import Final
 
 from msgspec.structs import replace
 
+from cilia.bus import Bus
 from cilia.bus.rpc.calls import Calls
 from cilia.contracts.announcements import Announcements, Peering
-from cilia.contracts.bgp import AGENT_BGP_PEERS, AGENT_BGP_ROUTES, ESTABLISHED, BgpPeers, Passwords
+from cilia.contracts.bgp import (
+    AGENT_BGP_PEERS,
+    AGENT_BGP_ROUTES,
+    ESTABLISHED,
+    KUBERNETES_BGP_PASSWORDS,
+    BgpPeers,
+    GetPasswords,
+    Passwords,
+)
+from cilia.contracts.ids import NodeName
+from cilia.contracts.messages import Empty
 from cilia.kernel.bird.config import Session
 from cilia.kernel.bird.control import CommandRefused
 from cilia.runtime.concurrency.notify import Broadcast, Signal, Wakeup, finishes_within
 from cilia.runtime.diagnostics.metrics import Metrics
+from cilia.runtime.errors import Refused, Unavailable
 from cilia.runtime.net.spans import family_of
 from cilia.runtime.process.lifecycle import Loop
 from services.agent.base.config import Config
@@ -37,10 +51,8 @@ from services.agent.features.bgp.desired import (
     network_adverts,
     without_cluster_ips,
 )
-from services.agent.features.bgp.handover import can_hand_over
 from services.agent.features.bgp.host import Host, read_host
 from services.agent.features.bgp.monitor import UNKNOWN, Monitor
-from services.agent.features.bgp.passwords import fetch_passwords
 from services.agent.features.bgp.routes import RouteReconciler
 from services.agent.features.bgp.sessions import NoSession, resolve_session
 from services.agent.features.bgp.speaker import Speaker
@@ -61,6 +73,8 @@ CLUSTER_IPS_WITHHELD: Final = (
     "a CiliumBGPAdvertisement lists ClusterIP, but the node advertises no ClusterIP, because it does not serve them "
     "to outside clients; turn on the agent's setting balancer.external_cluster_ips"
 )
+RESPONSE_SECONDS: Final = 2.0
+SECRETS_DIRECTORY: Final = "bgp-secrets"
 
 
 class BgpSubsystem(Subsystem):
@@ -309,3 +323,46 @@ class BgpSubsystem(Subsystem):
             return resolve_session(peering, host, self._passwords, own)
         except NoSession as error:
             return str(error)
+
+
+async def can_hand_over(bus: Bus, own: BgpPeers, substitutes: Iterable[NodeName], *, is_drained: bool) -> bool:
+    """Return True if each of this node's connected routers gets routes from a substitute.
+
+    A cordon does not mean that the node will stop, and admins cordon entire node pools. So the
+    configuration of the other nodes is not enough: they may be dead, or unknown to the routers.
+
+    For a drained node, any router is enough.
+    """
+    routers = {each.address for each in own.peers if each.state == ESTABLISHED}
+    for node in substitutes:
+        with suppress(Refused, Unavailable):
+            response = await bus.call_node(node, AGENT_BGP_PEERS, Empty(), timeout=RESPONSE_SECONDS)
+            served = {each.address for each in response.peers if each.state == ESTABLISHED and each.advertised}
+            routers -= served
+            if not routers or (is_drained and served):
+                return True
+    return False
+
+
+async def fetch_passwords(config: Config, bus: Bus, names: Collection[str], known: Mapping[str, str]) -> Passwords:
+    """Return the passwords. The known ones are kept unless their secrets are certainly gone."""
+    if not names:
+        return Passwords()
+    if not config.kubernetes.enabled:
+        return await asyncio.to_thread(_read_files, Path(config.state_directory, SECRETS_DIRECTORY), names)
+    kept = {name: known[name] for name in names if name in known}
+    try:
+        response = await bus.call(KUBERNETES_BGP_PASSWORDS, GetPasswords(config.node), timeout=3.0)
+    except (Refused, Unavailable) as error:
+        return Passwords(kept, {name: str(error) for name in names if name not in kept})
+    return Passwords({name: kept[name] for name in kept.keys() - response.missing} | response.found, response.missing)
+
+
+def _read_files(directory: Path, names: Collection[str]) -> Passwords:
+    passwords = Passwords()
+    for name in names:
+        try:
+            passwords.found[name] = (directory / name).read_text("utf-8-sig", errors="replace").removesuffix("\n")
+        except OSError as error:
+            passwords.missing[name] = f"failed to read {directory / name}: {error.strerror}"
+    return passwords

@@ -7,15 +7,19 @@ network namespace is deleted. The format follows oci-hooks(5) and the OCI runtim
 """
 
 import logging
+import os
 from collections.abc import Mapping
+from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
 import msgspec
 from msgspec import Struct
+from msgspec.structs import replace
 
 from cilia.contracts.agent import CreateEndpoint
 from cilia.contracts.labels import NAME_OF_NAMESPACE, NAMESPACE_LABELS, Label, is_platform_key, security_labels
+from cilia.model.dns.resolv_conf import ResolvConf, overwrite, parse_resolv_conf, read_text
 from cilia.runtime.net.netns import netns_cookie
 from services.agent.base.errors import InterfaceTaken
 from services.agent.core.api.validation import check_endpoint
@@ -23,9 +27,7 @@ from services.agent.core.endpoint.lifecycle import EndpointLifecycle
 from services.agent.core.endpoint.store import Endpoints, Pod
 from services.agent.features.cni.attachment import annotated_labels, join_labels, to_pod_name
 from services.agent.features.cni.errors import CniError, Code
-from services.agent.features.cni.image import read_image_annotations
 from services.agent.features.cni.request import without_nulls
-from services.agent.features.cni.resolver import set_resolver
 from services.agent.features.names.clients import resolver_of
 from services.agent.features.names.settings import NamesConfig
 
@@ -41,6 +43,10 @@ DEFAULT: Final = "default"
 SHORT_ID_LENGTH: Final = 12
 NO_NETWORK: Final = "-"
 """Placeholder in the attachment of a container without a network. It is not a valid name."""
+CONTAINERS_SUFFIX: Final = "-containers"
+IMAGES_SUFFIX: Final = "-images"
+"""Suffixes of a storage driver's directories, as in ``overlay-containers``."""
+_FILE: Final = "resolv.conf"
 
 
 class OciState(Struct, frozen=True):
@@ -142,3 +148,105 @@ def endpoint_of(state: OciState) -> CreateEndpoint:
         attachment=f"{NO_NETWORK}/{state.id}/eth0",
         owner=given.get(OWNER, ""),
     )
+
+
+# Reads the annotations of a container's image from podman's store (containers/storage).
+#
+# Podman before 4.6 copies them to the container as if the user had set them (podman#18542). Without
+# a check, an image's author could choose which policy applies to the container.
+
+
+class StoredContainer(Struct, frozen=True):
+    """A container of the store."""
+
+    id: str
+    image: str = ""
+
+
+class Manifest(Struct, frozen=True):
+    """Manifest of an image."""
+
+    annotations: dict[str, str] | None = None
+
+
+def read_image_annotations(container: str, bundle: Path) -> Mapping[str, str]:
+    """Return the annotations of a container's image.
+
+    The result is empty if the store lacks the container or the image. Podman 4.5 and later keep
+    some of them elsewhere, and images may be in an additional read-only store.
+
+    Args:
+        bundle: The container's directory, two levels below that of the storage driver.
+
+    Raises:
+        OSError, msgspec.DecodeError: The store cannot be read.
+    """
+    containers = bundle.parents[1]
+    images = containers.with_name(containers.name.removesuffix(CONTAINERS_SUFFIX) + IMAGES_SUFFIX)
+    try:
+        listed = msgspec.json.decode((containers / "containers.json").read_bytes(), type=list[StoredContainer])
+        image = next((each.image for each in listed if each.id == container), "")
+        if not image:
+            return {}
+        return msgspec.json.decode((images / image / "manifest").read_bytes(), type=Manifest).annotations or {}
+    except FileNotFoundError:
+        if not containers.is_dir():
+            raise
+        return {}
+
+
+class _Mount(Struct):
+    destination: str
+    source: str = ""
+
+
+class _Root(Struct):
+    path: str
+
+
+class _Specification(Struct):
+    root: _Root
+    mounts: tuple[_Mount, ...] = ()
+
+
+def set_resolver(bundle: Path, wanted: ResolvConf, *, previous: ResolvConf | None) -> None:
+    """Write the container's resolv.conf, unless its owner has provided a file or chosen servers.
+
+    Returning DNS settings in the CNI result is not enough, for three reasons. The search domain
+    depends on the container's Cilia namespace, which may come from an annotation. Podman ignores
+    the resolver options in the result. A container with ``--network none`` has no CNI result and no
+    resolv.conf.
+
+    Args:
+        bundle: The container's directory in podman's store.
+        previous: The configuration in the CNI result; None if the container has no network.
+
+    Raises:
+        OSError, msgspec.DecodeError: A file cannot be read or written.
+    """
+    specification = msgspec.json.decode((bundle / "config.json").read_bytes(), type=_Specification)
+    mounts = {os.path.normpath(each.destination): Path(each.source) for each in specification.mounts}
+    root = Path(specification.root.path)
+    if source := mounts.get(f"/etc/{_FILE}"):
+        if previous and source.match(f"*-containers/*/userdata/{_FILE}"):
+            present = parse_resolv_conf(read_text(source))
+            if present.nameservers[:1] == previous.nameservers:
+                others = tuple(each for each in present.search if each not in previous.search)
+                overwrite(source, wanted.extended(replace(present, search=others)))
+    elif previous is None and "/etc" not in mounts and root.is_relative_to(bundle.parents[2]):  # not --rootfs
+        _create(root / "etc", wanted)
+
+
+def _create(directory: Path, config: ResolvConf) -> None:
+    """Create the file without following links, because an image's links may lead to the host."""
+    if directory.is_symlink():
+        return
+    opened = os.open(directory, os.O_DIRECTORY | os.O_NOFOLLOW)
+    try:
+        with suppress(FileNotFoundError):
+            os.unlink(_FILE, dir_fd=opened)
+        with open(os.open(_FILE, os.O_WRONLY | os.O_CREAT | os.O_EXCL, dir_fd=opened), "w", encoding="utf-8") as file:
+            os.fchmod(file.fileno(), 0o644)
+            file.write(config.text())
+    finally:
+        os.close(opened)

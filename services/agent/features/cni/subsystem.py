@@ -1,7 +1,9 @@
 """CNI subsystem: installs the plugin and serves the requests of container runtimes."""
 
 import asyncio
+import os
 from collections.abc import Iterable
+from ipaddress import ip_address
 from pathlib import Path
 from typing import Final
 
@@ -9,10 +11,14 @@ from cilia.bus.rpc.calls import Calls
 from cilia.contracts.messages import Empty
 from cilia.contracts.unmanaged_pods import AGENT_MANAGED_PODS, ManagedPods
 from cilia.runtime.diagnostics.metrics import Metrics
+from cilia.runtime.net.netns import NoNetworkNamespace, inside, netns_cookie
+from cilia.runtime.netlink.rtnetlink import RtNetlink
 from cilia.runtime.process.lifecycle import Loop
 from services.agent.base.config import Config
 from services.agent.base.datapath.kernel import Kernel
+from services.agent.base.datapath.netlink.addresses import read_addresses
 from services.agent.base.datapath.netlink.notifications import Subject
+from services.agent.base.datapath.netlink.queries import ifindex
 from services.agent.base.subsystem import Subsystem
 from services.agent.core.api.status import MAX_LISTED_NAMES
 from services.agent.core.endpoint.store import Pod
@@ -20,10 +26,9 @@ from services.agent.core.endpoint.subsystem import EndpointSubsystem
 from services.agent.core.node.subsystem import NodeSubsystem
 from services.agent.features.cni.deletions import SavedDeletions
 from services.agent.features.cni.installation import config_paths, find_rival, install
-from services.agent.features.cni.link import find_link_problem, has_process
 from services.agent.features.cni.plugin import Plugin
 from services.agent.features.cni.socket import PluginSocket
-from services.agent.features.cni.unprotected import UnprotectedContainers
+from services.agent.features.cni.unprotected import UnprotectedContainers, oldest_processes
 from services.agent.features.workloads.subsystem import WorkloadSubsystem
 
 POLL_SECONDS: Final = 0.2
@@ -160,3 +165,31 @@ class CniSubsystem(Subsystem):
 
     async def _has_process(self, pod: Pod) -> bool:
         return await self._kernel.readers.run(has_process, pod)
+
+
+# Checks both ends of a pod's link, and whether any process runs in its network namespace.
+
+
+def find_link_problem(pod: Pod) -> str:
+    """Return what is wrong with a pod's link, or an empty text. Blocks, in the node's namespace."""
+    if not pod.ifindex or ifindex(pod.host_interface) != pod.ifindex:
+        return f"the host-side veth {pod.host_interface} is missing"
+    try:
+        if pod.netns_cookie not in (0, netns_cookie(pod.netns)):
+            return f"{pod.netns} now refers to a different network namespace"
+        with inside(pod.netns):
+            index = ifindex(pod.interface)
+            with RtNetlink() as netlink:
+                present = {each.address for each in read_addresses(netlink) if each.ifindex == index}
+    except NoNetworkNamespace as error:
+        return str(error)
+    lacking = [address for address in pod.addresses if address and ip_address(address).packed not in present]
+    return f"the interface lacks {', '.join(lacking)}" if lacking else ""
+
+
+def has_process(pod: Pod) -> bool:
+    """Return True if any process runs in a pod's network namespace. Blocks."""
+    try:
+        return os.stat(pod.netns).st_ino in oldest_processes()
+    except OSError:
+        return False

@@ -2,9 +2,10 @@
 
 import asyncio
 import time
-from collections.abc import Callable, Iterable, Iterator, Sequence
+from collections.abc import Callable, Container, Iterable, Iterator, Sequence
 from functools import partial
 from itertools import islice
+from socket import IPPROTO_TCP, IPPROTO_UDP
 from typing import Final, NamedTuple
 
 import msgspec
@@ -23,9 +24,10 @@ from cilia.runtime.concurrency.time_slice import Steps, run_sliced
 from cilia.runtime.errors import Unavailable
 from cilia.table.subscriber import TableSubscriber
 from services.agent.base.config import Config
+from services.agent.core.balancer.directory import ServiceView
+from services.agent.core.balancer.eligibility import Place, eligible_backends
 from services.agent.core.balancer.subsystem import BalancerSubsystem
 from services.agent.core.endpoint.store import Pod
-from services.agent.features.gateway.backends import select_targets
 from services.agent.features.gateway.denials import DenialCache
 from services.agent.features.gateway.feed import Feed, NotKnown
 from services.agent.features.gateway.link import ReplicaLink
@@ -291,3 +293,31 @@ class LocalGateway:
     def _on_secrets(self) -> None:
         self._feed.touch_secrets()
         self._wakeup.set()
+
+
+def select_targets(
+    view: ServiceView, port: int, *, is_udp: bool, here: Place, families: Container[int]
+) -> list[Target] | None:
+    """Return the backends of a Service port in a stable order, or None if there is no such port.
+
+    Traffic policies do not apply, because they concern the Service's own addresses.
+
+    Args:
+        families: The IP versions of the replica's addresses.
+    """
+    wanted = port, IPPROTO_UDP if is_udp else IPPROTO_TCP
+    index = next((at for at, each in enumerate(view.service.ports) if (each.port, each.protocol) == wanted), None)
+    if index is None:
+        return None
+    reachable = {
+        (key.address.encode(), key.ports[index]): backend
+        for key, backend in view.backends.items()
+        if key.ports[index] and (6 if ":" in key.address else 4) in families
+    }
+    eligible = eligible_backends(reachable, here, view.service.balancing, is_local=False).items()
+    with_ipv4 = {(each.cluster, each.pod) for (address, _), each in eligible if each.pod and b":" not in address}
+    return sorted(
+        Target(address.decode(), number, each.weight)
+        for (address, number), each in eligible
+        if b":" not in address or (each.cluster, each.pod) not in with_ipv4
+    )

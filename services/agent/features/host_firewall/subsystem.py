@@ -1,5 +1,6 @@
 """Host firewall subsystem: connects the reconciler to its inputs, and shows its state."""
 
+import asyncio
 import logging
 import time
 from collections.abc import Iterable
@@ -9,9 +10,12 @@ from typing import Final
 
 from msgspec.structs import replace
 
+from cilia.bus import Bus
 from cilia.bus.rpc.calls import Calls
 from cilia.contracts.host_policy import (
     AGENT_HOST_FIREWALL,
+    HOST_ASSIGNMENTS,
+    POLICY_HOST_REPORT,
     HostAssignment,
     HostFirewall,
     HostReport,
@@ -19,13 +23,16 @@ from cilia.contracts.host_policy import (
     InspectHost,
     is_host_version,
 )
-from cilia.contracts.ids import Identity
+from cilia.contracts.ids import Identity, NodeName
 from cilia.contracts.tables import ONE_SHARD
 from cilia.kernel.datapath.errors import DatapathError
-from cilia.runtime.concurrency.notify import Wakeup
+from cilia.runtime.concurrency.backoff import Backoff
+from cilia.runtime.concurrency.notify import Signal, Wakeup
 from cilia.runtime.diagnostics.metrics import Metrics
+from cilia.runtime.errors import Refused, Unavailable
 from cilia.runtime.files.directory_watch import DirectoryWatch
 from cilia.runtime.process.lifecycle import Loop
+from cilia.table.subscriber import TableSubscriber
 from services.agent.base.address import ip_text
 from services.agent.base.config import Config
 from services.agent.base.datapath.drift.reporter import Drift
@@ -42,7 +49,6 @@ from services.agent.features.host_firewall.disabled import COPIES_FILE
 from services.agent.features.host_firewall.fallback import REFRESH_SECONDS
 from services.agent.features.host_firewall.metrics import register_state
 from services.agent.features.host_firewall.reconciler import FirewallReconciler
-from services.agent.features.host_firewall.reports import Reports
 from services.agent.features.host_firewall.saved import read_saved
 from services.agent.features.host_firewall.surroundings import SurroundingsWatch
 from services.agent.features.host_firewall.versions import Versions
@@ -56,6 +62,9 @@ PATIENCE_SECONDS: Final = 10.0
 MAX_LISTED: Final = 2000
 """Connections, and addresses, that fit into one response."""
 MAX_REASON_LENGTH: Final = 1000
+FIRST_BACKOFF_SECONDS, MAX_BACKOFF_SECONDS = 2.0, 60.0
+SETTLE_SECONDS: Final = 0.1
+"""Delay of a report. Most probations end sooner, and then need only one write to etcd."""
 
 
 class HostFirewallSubsystem(Subsystem):
@@ -225,3 +234,61 @@ class HostFirewallSubsystem(Subsystem):
         connections.sort(key=lambda each: each.local_port not in self._config.host_ssh_ports)
         listed, omitted = tuple(connections[:MAX_LISTED]), len(connections[MAX_LISTED:])
         return replace(response, listening=tuple(listening), connections=listed, omitted_connections=omitted)
+
+
+class Reports:
+    """The node's exchange with the policy component. The supervisor runs the three loops."""
+
+    def __init__(self, bus: Bus, node: NodeName) -> None:
+        self.assigned = Signal[[]]()
+        self.error = ""
+        self._bus, self._node = bus, node
+        self._table = TableSubscriber(bus, HOST_ASSIGNMENTS, [node], is_optional=True)
+        self._report: HostReport | None = None
+        self._due = Wakeup()
+
+    @property
+    def assignment(self) -> HostAssignment | None:
+        """The node's assignment. Without one, the node keeps what it enforces."""
+        return self._table.rows(self._node).get(self._node)
+
+    def set_report(self, report: HostReport) -> None:
+        """Set the report that the policy component should have."""
+        if report != self._report:
+            self._report = report
+            self._due.set()
+
+    async def subscribe(self) -> None:
+        """Follow the table once NATS permits it. An older release's configuration does not."""
+        backoff = Backoff(FIRST_BACKOFF_SECONDS, MAX_BACKOFF_SECONDS)
+        while not await self._bus.may_subscribe(self._bus.subjects.delta(HOST_ASSIGNMENTS, self._node)):
+            self.error = "NATS does not let this agent read its host policy; update the NATS permissions"
+            await backoff.sleep()
+        self.error = ""
+        await self._table.run()
+
+    async def watch(self) -> None:
+        """Announce each change of the assignment, until cancelled."""
+        async for _ in self._table.changes():
+            self.assigned.emit()
+            self._due.set()
+
+    async def run(self) -> None:
+        """Repeat the report until the assignment shows that it is stored. Never returns."""
+        self._bus.on_reconnect(self._due.set)
+        await self._table.wait_complete()
+        backoff = Backoff(FIRST_BACKOFF_SECONDS, MAX_BACKOFF_SECONDS)
+        while True:
+            await asyncio.sleep(SETTLE_SECONDS)
+            report, row = self._report, self.assignment
+            if report is None or (row.reported == report.checksum if row else report.state is HostState.OPEN):
+                self.error = ""
+                backoff.reset()
+                await self._due.wait()
+                continue
+            try:
+                await self._bus.call(POLICY_HOST_REPORT, report)
+                self.error = ""
+            except (Refused, Unavailable) as error:
+                self.error = f"failed to report the state of the host firewall, will retry: {error}"
+            await self._due.wait(backoff.next_seconds())

@@ -10,7 +10,7 @@ traffic, and allow rules for an earlier cluster with the same ID would match it.
 """
 
 import asyncio
-from collections.abc import Iterable, Mapping, Set
+from collections.abc import Callable, Iterable, Mapping, Set
 from dataclasses import dataclass
 from typing import Final
 
@@ -22,16 +22,19 @@ from cilia.contracts.tables import ONE_SHARD, Node
 from cilia.runtime.concurrency.notify import Broadcast, Signal, Wakeup
 from cilia.table.subscriber import TableSubscriber
 from services.agent.base.address import Prefix
+from services.agent.core.ipcache.location import Location
 from services.agent.core.ipcache.reconciler import IpcacheReconciler
+from services.agent.core.routes.desired import Network, RemotePrefix, Route
 from services.agent.core.routes.reconciler import RouteReconciler
 from services.agent.features.mesh.claims import PrefixClaim, PrefixClaims
-from services.agent.features.mesh.departures import DelayedRemovals
 from services.agent.features.mesh.desired import location_of, network_of, remote_cluster_entries, routes_of
 from services.agent.features.mesh.maps import NO_MESH, NumberingMap
 from services.agent.features.mesh.subscriptions import ClusterSubscriptions
 
 LEAVE_SECONDS: Final = 1.0
 """Interval for checking whether the last remote-cluster entry has left the ipcache."""
+POLL_SECONDS: Final = 0.05
+"""Interval for checking whether the routes are gone."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -232,3 +235,53 @@ class RemoteClusterSync:
             self.departures.hold_back(entries, routes)
         self._ipcache.set_remote_prefixes(entries, self._word.written.shift)
         self._routes.set_remote_prefixes(routes)
+
+
+class DelayedRemovals:
+    """Delays the removal of remote networks from the ipcache. The supervisor runs ``run``.
+
+    Route changes take effect later than ipcache changes, because a worker thread writes them.
+    Without its ipcache entry, a remote pod would count as ``world``. Any pod that may reach
+    ``world`` could then reach it, masqueraded, over the remaining native route.
+
+    Args:
+        entry_of: Returns the kernel's ipcache entry for a prefix.
+        remove: Called with the delayed removals once the routes are gone.
+    """
+
+    def __init__(
+        self,
+        routes: RouteReconciler,
+        entry_of: Callable[[Prefix], Location | None],
+        remove: Callable[[Mapping[Prefix, None]], None],
+    ) -> None:
+        self._routes, self._entry_of, self._remove = routes, entry_of, remove
+        self._networks: set[Prefix] = set()
+        self._doomed: dict[Network, Route] = {}
+        self._wakeup = Wakeup()
+
+    def hold_back(self, entries: dict[Prefix, Location | None], routes: Mapping[Network, RemotePrefix | None]) -> None:
+        """Move network removals out of ``entries``, until the removals in ``routes`` are
+        applied.
+        """
+        for prefix, location in list(entries.items()):
+            self._networks.discard(prefix)
+            if location is None and (held := self._entry_of(prefix)) and held.flags & IpcacheFlag.UNPLACED:
+                self._networks.add(prefix)
+                del entries[prefix]
+        for network, way in routes.items():
+            self._doomed.pop(network, None)
+            if way is None and (route := self._routes.plan.applied.get(network)):
+                self._doomed[network] = route
+        if self._networks or self._doomed:
+            self._wakeup.set()
+
+    async def run(self) -> None:
+        """Apply the delayed removals once the routes are gone, until cancelled."""
+        while True:
+            await self._wakeup.wait(POLL_SECONDS if self._doomed else None)
+            applied = self._routes.plan.applied
+            self._doomed = {network: route for network, route in self._doomed.items() if applied.get(network) == route}
+            if not self._doomed:
+                self._remove(dict.fromkeys(self._networks))
+                self._networks.clear()

@@ -18,7 +18,7 @@ from contextlib import contextmanager
 from pathlib import Path
 from typing import Final
 
-from services.agent.features.wireguard.buffers import enlarge_udp_buffers
+from cilia.kernel.datapath.system_calls import copy_socket
 from services.agent.features.wireguard.driver import Device, Peer
 from services.agent.features.wireguard.host import (
     delete_link,
@@ -36,6 +36,9 @@ _LAUNCH_SCRIPT: Final = 'mount -n -t tmpfs tmpfs /var/run && ln -s /proc/self/cw
 """wireguard-go always puts its socket into /var/run/wireguard. In a mount namespace of its own,
 this script points that path to the working directory, so that nodes can use equal device names.
 """
+SO_RCVBUFFORCE: Final = 33
+BUFFER_BYTES: Final = 7 << 20
+"""The size that later versions set themselves."""
 
 
 class UserspaceDriver:
@@ -242,3 +245,24 @@ def _derive_public_key(private_hex: str) -> str:
 
     private = X25519PrivateKey.from_private_bytes(bytes.fromhex(private_hex))
     return b64encode(private.public_key().public_bytes_raw()).decode()
+
+
+def enlarge_udp_buffers(pid: int) -> None:
+    """Enlarge the receive buffer of each UDP socket of a process.
+
+    Versions from before March 2023, such as Debian's, keep the kernel's default of about 200 KB.
+    That holds a hundred datagrams, so the daemon drops packets whenever it has to wait for a CPU.
+
+    Raises:
+        OSError: The process has ended, or the caller may not copy its descriptors.
+    """
+    pidfd = os.pidfd_open(pid)
+    try:
+        for entry in Path(f"/proc/{pid}/fd").iterdir():
+            if (opened := copy_socket(pidfd, int(entry.name))) is None:
+                continue
+            with opened:
+                if opened.proto == socket.IPPROTO_UDP:
+                    opened.setsockopt(socket.SOL_SOCKET, SO_RCVBUFFORCE, BUFFER_BYTES)
+    finally:
+        os.close(pidfd)

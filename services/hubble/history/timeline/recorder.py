@@ -6,10 +6,12 @@ The changes arrive through NATS, and are written to disk twice a second.
 import asyncio
 import logging
 import time
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 from contextlib import suppress
 from functools import partial
+from itertools import islice
 from pathlib import Path
+from sqlite3 import Connection
 from typing import Any, Final
 
 from cilia.bus import Bus
@@ -20,9 +22,8 @@ from cilia.runtime.errors import Unavailable
 from cilia.runtime.process.lifecycle import Loop
 from cilia.table.subscriber import ALL, TableSubscriber
 from services.hubble.history.config import Retention
-from services.hubble.history.database import Database
+from services.hubble.history.database import FOREVER, Database, excess_bytes, find_cut, scalar, select, to_json
 from services.hubble.history.timeline.journal import SILENCE_NS, Entry, Journal, RowChange, State
-from services.hubble.history.timeline.writing import SCHEMA, append, trim
 
 log = logging.getLogger(__name__)
 
@@ -30,6 +31,23 @@ TABLES: Final[tuple[Table[Any, Any], ...]] = (POLICIES, IDENTITIES, ENDPOINTS, N
 TICK_SECONDS: Final = 0.5
 IDLE_TICKS: Final = 10
 """After this many ticks without a change or a reader, only one tick in this many is written."""
+BATCH_ROWS: Final = 2000
+"""Rows per SQL statement."""
+_SIZES_SQL: Final = f"SELECT until, length(row) + 100 AS size FROM versions WHERE until < {FOREVER} ORDER BY until"
+SCHEMA: Final = f"""
+CREATE TABLE IF NOT EXISTS spans (began INTEGER PRIMARY KEY, since INTEGER, until INTEGER);
+CREATE TABLE IF NOT EXISTS versions (
+    kind TEXT, key TEXT, since INTEGER, until INTEGER, row TEXT,  -- valid in [since, until)
+    PRIMARY KEY (kind, key, until)
+);
+CREATE INDEX IF NOT EXISTS ended ON versions (until) WHERE until < {FOREVER};
+CREATE TEMP VIEW changes (time, kind, key, row) AS VALUES (0, '', '', '');
+CREATE TEMP TRIGGER changed INSTEAD OF INSERT ON changes BEGIN
+    DELETE FROM versions WHERE (kind, key, until, since) = (new.kind, new.key, {FOREVER}, new.time);
+    UPDATE versions SET until = new.time WHERE (kind, key, until) = (new.kind, new.key, {FOREVER}) AND row != new.row;
+    INSERT OR IGNORE INTO versions SELECT new.kind, new.key, new.time, {FOREVER}, new.row WHERE new.row != 'null';
+END;
+"""
 
 
 class TimelineRecorder:
@@ -121,3 +139,55 @@ class TimelineRecorder:
         self._journal.interrupt()
         await asyncio.sleep(min(4 * (time.monotonic() - began), 60))  # a checkpoint may be much work
         return False
+
+
+# Writes the history of policies, endpoints and other cluster objects to SQLite.
+#
+# Each version of an object is stored with the period in which it was current. Old versions are
+# deleted when they expire.
+
+
+def append(sql: Connection, entry: Entry) -> bool:
+    """Write an entry. Return False if its span no longer exists, or the clock went backwards."""
+    since_ns, until_ns = entry.span.since_ns, entry.span.until_ns
+    if entry.checkpoint is not None:
+        if since_ns <= (scalar(sql, "SELECT max(until) FROM spans") or 0):
+            return False
+        sql.execute("INSERT INTO spans VALUES (?1, ?1, ?1)", (since_ns,))
+        _checkpoint(sql, entry.checkpoint, since_ns)
+    if not sql.execute("UPDATE spans SET until = ? WHERE began = ?", (until_ns, since_ns)).rowcount:
+        return False
+    _apply(sql, entry.changes)
+    return True
+
+
+def _checkpoint(sql: Connection, state: State, time_ns: int) -> None:
+    """Make the current versions equal to ``state``. Only rows that differ get a new version."""
+    for table, rows in state.items():
+        sql.execute(
+            "UPDATE versions SET until = ? WHERE kind = ? AND until = ? AND key NOT IN (SELECT value FROM json_each(?))",
+            (time_ns, table, FOREVER, to_json([*map(to_json, rows)])),
+        )
+        _apply(sql, (RowChange(time_ns, table, key, row) for key, row in rows.items()))
+
+
+def _apply(sql: Connection, changes: Iterable[RowChange]) -> None:
+    rows = ((time_ns, table, to_json(key), to_json(row)) for time_ns, table, key, row in changes)
+    columns = ", ".join(f"json_extract(value, '$[{column}]')" for column in range(4))
+    while some := [*islice(rows, BATCH_ROWS)]:
+        sql.execute(f"INSERT INTO changes SELECT {columns} FROM json_each(?)", (to_json(some),))
+
+
+def trim(sql: Connection, retention: Retention, now_ns: int) -> int:
+    """Delete the oldest versions beyond the age or size limit, and return their number.
+
+    Current versions are kept, whatever their age and size.
+    """
+    horizon = now_ns - retention.age_ns
+    ended = f"versions WHERE until < {FOREVER} AND until <= ?"
+    if excess := excess_bytes(sql, retention.size_bytes):
+        horizon = max(horizon, find_cut(select(sql, "until, size", f"({_SIZES_SQL} LIMIT {BATCH_ROWS})"), excess))
+    sql.execute("DELETE FROM spans WHERE until < ?", (horizon,))
+    sql.execute("UPDATE spans SET since = ?1 WHERE since < ?1", (horizon,))
+    query = f"DELETE FROM versions WHERE rowid IN (SELECT rowid FROM {ended} LIMIT ?)"
+    return sql.execute(query, (horizon, BATCH_ROWS)).rowcount

@@ -5,7 +5,7 @@ import json
 import msgspec
 import pytest
 
-from cilia.bus.ignored import is_set
+from cilia.bus.client import is_set
 from cilia.bus.rpc.decoding import RequestDecoder, normalize_name
 from cilia.cli.commands.output import TerminalReporter
 from cilia.client.session import Session

@@ -28,8 +28,8 @@ from cilia.flows.relay.agents import ClusterAgents
 from cilia.flows.relay.live import in_background
 from cilia.flows.relay.node_statuses import read_namespaces, read_statuses
 from cilia.runtime.errors import NoResponders, Unavailable
-from services.agent.core.api.summaries import summarize
-from services.ipam.summaries import Summaries
+from services.agent.core.api.subsystem import summarize
+from services.ipam.heartbeats import Summaries
 from tests.fakes.bus import Broker
 from tests.fakes.clock import in_fake_time, now, settle
 from tests.unit.cli.commands.samples import NODE1, status
@@ -74,7 +74,7 @@ async def test_request_to_all_agents_waits_only_one_timeout_for_all_hung_agents(
 async def test_cluster_wide_query_contacts_only_agents_without_usable_cached_summary(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setattr("services.ipam.summaries.PAGE_BYTES", 2000)
+    monkeypatch.setattr("services.ipam.heartbeats.PAGE_BYTES", 2000)
     summaries = Summaries(30, now=0)
     for name in NAMES:
         summaries.store(name, SUMMARIES, now=0 if name in HUNG else 3)

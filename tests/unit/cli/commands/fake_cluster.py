@@ -33,7 +33,7 @@ from cilia.contracts.tables import ENDPOINTS, Table
 from cilia.runtime.concurrency.time_slice import run_sync
 from cilia.runtime.errors import NoResponders, Refused, Unavailable
 from services.identity.endpoints import EndpointIndex
-from services.identity.search import search_endpoints
+from services.identity.requests import search_endpoints
 from tests.fakes.clock import FakeTimeLoop
 from tests.unit.cli.commands.results import check_result
 

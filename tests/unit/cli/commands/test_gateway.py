@@ -11,7 +11,7 @@ from cilia.contracts.gateway_routes import Filters, HeaderChanges, Match, PathCh
 from cilia.contracts.gateways import GatewayListener, ListenerProtocol
 from cilia.contracts.http_requests import HttpRequest
 from cilia.contracts.loadbalancer import ObjectsGot
-from cilia.migration.gateway_policies import describe_gateway_differences
+from cilia.migration.gateways import describe_gateway_differences
 from cilia.model.gateway.matching.forwarding import apply_filters, change_path, with_forwarded_headers
 from cilia.runtime.errors import BadInput
 from tests.unit.model.policy.engine.test_engine import DB_ONLY, policy

@@ -3,8 +3,7 @@
 import pytest
 from msgspec.structs import replace
 
-from cilia.client.status.authentication import check_authentication
-from cilia.client.status.encryption import check_encryption
+from cilia.client.status.evaluation import check_authentication, check_encryption
 from cilia.contracts.encryption import NodeEncryption, Phase, Step
 from tests.unit.cli.commands.samples import NODE1, NODE2, status
 from tests.unit.cli.commands.test_encrypt import NODE, ON

@@ -12,7 +12,7 @@ import pytest
 from msgspec.structs import replace
 
 from cilia.cli.commands.screen.terminal import Terminal, clear_screen
-from cilia.cli.commands.top.frames import TrafficFrame, TrafficRate, lay_out_frame, rates_of
+from cilia.cli.commands.top.command import TrafficFrame, TrafficRate, lay_out_frame, rates_of
 from cilia.client.formatting import format_volume
 from cilia.contracts.flow_events import FlowBatch, ObserveFlows, Totals
 from cilia.flows.observation import encode_batch

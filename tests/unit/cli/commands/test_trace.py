@@ -11,7 +11,7 @@ import pytest
 from msgspec.structs import replace
 
 from cilia.cli.commands.trace import tracer
-from cilia.cli.commands.trace.kernel import KernelFacts, read_facts
+from cilia.cli.commands.trace.tracer import KernelFacts, read_facts
 from cilia.contracts.kernel_drops import EndpointPlace
 from cilia.kernel.datapath.btf import HEADER, MAGIC, Btf
 from cilia.runtime.errors import Unavailable

@@ -11,7 +11,7 @@ from cilia.contracts.tables import Endpoint
 from cilia.model.dns.resolv_conf import ResolvConf, parse_resolv_conf
 from cilia.runtime.errors import BadConfig
 from services.agent.base.config import Config
-from services.agent.features.cni.resolver import set_resolver
+from services.agent.features.cni.hook import set_resolver
 from services.agent.features.names.settings import NamesConfig
 from services.agent.features.workloads.settings import KubernetesConfig
 from services.agent.programs.preflight.firewall import Table, find_blocks

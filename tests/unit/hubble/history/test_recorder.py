@@ -27,8 +27,7 @@ from services.hubble.history.config import HistoryConfig
 from services.hubble.history.database import Database
 from services.hubble.history.subsystem import open_history
 from services.hubble.history.timeline.journal import Entry
-from services.hubble.history.timeline.recorder import TABLES
-from services.hubble.history.timeline.writing import SCHEMA, append
+from services.hubble.history.timeline.recorder import SCHEMA, TABLES, append
 from tests.cluster.commands.shell import isolate
 from tests.fakes.bus import Broker
 

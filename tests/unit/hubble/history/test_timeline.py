@@ -15,7 +15,7 @@ from services.hubble.history.config import Retention
 from services.hubble.history.database import used_bytes
 from services.hubble.history.timeline.journal import Journal, RowChange
 from services.hubble.history.timeline.reading import read_page, read_timeline
-from services.hubble.history.timeline.writing import SCHEMA, append, trim
+from services.hubble.history.timeline.recorder import SCHEMA, append, trim
 
 SECOND = 10**9
 

@@ -13,8 +13,7 @@ from cilia.runtime.concurrency.time_slice import run_sync
 from cilia.store.kvstore import Txn, delete, put
 from cilia.store.replica.history import History, HistoryTooShort, record_change
 from cilia.store.replica.marks import Step, put_mark
-from services.kubernetes.archive.copier import MAX_GAP_NS, Copier
-from services.kubernetes.archive.policies import read_documents
+from services.kubernetes.archive.copier import MAX_GAP_NS, Copier, read_documents
 from services.kubernetes.archive.volume import Volume
 from services.policy.history.revisions import documents_at
 from services.recorder.flow_store import FlowStore

@@ -3,7 +3,7 @@
 import pytest
 
 from services.kubernetes.definitions.resources import DEFINITIONS, EDITION, EDITION_LABEL
-from services.kubernetes.definitions.upgrade import CILIUM_SCHEMA_LABEL, is_current, upgrade
+from services.kubernetes.definitions.subsystem import CILIUM_SCHEMA_LABEL, is_current, upgrade
 
 
 @pytest.mark.parametrize(

@@ -5,7 +5,7 @@ import pytest
 from cilia.contracts.keys import Keys
 from cilia.contracts.recovery import Checkpoint
 from cilia.store.kvstore import EtcdConfig, connect_kvstore
-from cilia.store.replica import checkpoints
+from cilia.store.replica import barrier
 from laboratory.programs.servers import start_etcd
 
 KEYS = Keys("test")
@@ -13,14 +13,14 @@ KEYS = Keys("test")
 
 @pytest.fixture
 async def etcd(tmp_path, monkeypatch):
-    monkeypatch.setattr(checkpoints, "LOOKUP_SECONDS", 30)
+    monkeypatch.setattr(barrier, "LOOKUP_SECONDS", 30)
     with start_etcd(tmp_path) as server:
         async with connect_kvstore(EtcdConfig(endpoints=(server.address,))) as etcd:
             yield etcd
 
 
 async def is_lost(etcd, revision: int) -> bool:
-    return await checkpoints.ChangeLookup(etcd, KEYS).is_lost(Checkpoint(revision, "ipam-1"))
+    return await barrier.ChangeLookup(etcd, KEYS).is_lost(Checkpoint(revision, "ipam-1"))
 
 
 async def test_checkpoint_is_lost_if_its_revision_is_a_lease_expiry_or_another_program_s_write(etcd):

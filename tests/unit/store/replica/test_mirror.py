@@ -13,8 +13,7 @@ from cilia.contracts.keys import Keys
 from cilia.store.kvstore import Record, Reset, Restored, Txn, put
 from cilia.store.replica.live_rows import LiveRows, restore_rows
 from cilia.store.replica.marks import MAX_STARTS, Step
-from cilia.store.replica.mirror import RESTORE_SECONDS, Mirror
-from cilia.store.replica.restore_lock import LOCK_SECONDS
+from cilia.store.replica.mirror import LOCK_SECONDS, RESTORE_SECONDS, Mirror
 from tests.fakes.clock import end, in_fake_time, now
 from tests.fakes.etcd import FakeEtcd
 

@@ -8,23 +8,31 @@ calls block and must run in the worker thread that configures network devices.
 import errno
 import logging
 import os
-from collections.abc import Collection, Iterator, Mapping, Sequence
+from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from pathlib import Path
 from typing import Final
 
 from cilia.abi import maps
+from cilia.abi.codec import U32, MapLayout
+from cilia.abi.kinds import MapKind
 from cilia.kernel.datapath.descriptor import Descriptor
-from cilia.kernel.datapath.errors import DatapathError, MapMismatch
+from cilia.kernel.datapath.errors import DatapathError, KernelError, MapMismatch
 from cilia.kernel.datapath.links import BEFORE_ALL, AttachType, Link
 from cilia.kernel.datapath.objects import OBJECTS_DIR, LoadedObject, read_map_names
 from cilia.kernel.datapath.programs import Program
 from cilia.runtime.netlink.rtnetlink import RtNetlink
 from cilia.runtime.netlink.tc import TCM_IFINDEX_MAGIC_BLOCK, Filter, Side, TcBlocks, TrafficControl
 from services.agent.base.config import Config
-from services.agent.base.datapath.loader.attachments import HOST_LINK, AttachPoint, attach_points, drop_link, read_link
+from services.agent.base.datapath.loader.attachments import (
+    HOST_LINK,
+    LINK,
+    AttachPoint,
+    attach_points,
+    drop_link,
+    read_link,
+)
 from services.agent.base.datapath.loader.datapath import HOST_OBJECT, load_auxiliary
 from services.agent.base.datapath.loader.devices import NET, NodeDevices
-from services.agent.base.datapath.loader.host_lookup import HOST_LOOKUP, LOOKUP_PIN, ensure_lookup
 from services.agent.base.datapath.loader.uplinks import POD_DEVICE, carries_traffic
 from services.agent.base.datapath.netlink import queries
 
@@ -35,6 +43,9 @@ HOST_VERDICT: Final = "host_verdict"
 OFF_FILE: Final = "host-firewall.off"
 """While this file is in the state directory, the node enforces no host policy."""
 _BLOCK: Final = TCM_IFINDEX_MAGIC_BLOCK
+HOST_LOOKUP: Final = "host_lookup"
+LOOKUP_PIN: Final = f"{LINK}{HOST_LOOKUP}"
+_DEVICES: Final = MapLayout("cilia_host_devices", MapKind.HASH, U32, U32, 4096, 0x1)
 
 
 def host_points(links: Mapping[int, queries.Link]) -> list[AttachPoint]:
@@ -226,3 +237,35 @@ def drop_host_hooks(pins: Path, control: TrafficControl, wanted: Collection[Atta
         for side in () if any(blocks) else Side:
             if (ifindex, side) not in kept:
                 control.delete_host_filter(ifindex, side, side)
+
+
+# Attaches host_lookup, which checks what the devices' programs miss (bpf/lib/host/delivery.h).
+
+
+def ensure_lookup(objects: LoadedObject, pins: Path, filtered: Iterable[int]) -> bool:
+    """Attach the program to this network namespace. Return True if it was not attached.
+
+    Args:
+        filtered: Indexes of the devices whose packets pass host_ingress.
+    """
+    with objects.map(_DEVICES) as devices:
+        wanted, found = dict.fromkeys(filtered, 1), dict(devices.items())
+        devices.delete_many(found.keys() - wanted.keys())
+        devices.update_many(wanted.items() - found.items())
+    pin, program = pins / LOOKUP_PIN, objects.program(HOST_LOOKUP)
+    if pin.exists():
+        try:
+            with Link.open_pinned(pin) as link:
+                was_other = link.info().program_id != program.id
+                link.update(program)  # only this reveals a detached link
+                return was_other
+        except KernelError as error:
+            if error.errno != errno.ENOLINK:
+                raise
+        pin.unlink()
+    with (
+        Descriptor(os.open("/proc/thread-self/ns/net", os.O_RDONLY)) as namespace,
+        Link.attach(program, AttachType.SK_LOOKUP, namespace.fileno()) as link,
+    ):
+        link.pin(pin)
+    return True

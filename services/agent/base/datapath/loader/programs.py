@@ -10,30 +10,50 @@ run in the worker thread that configures network devices.
 
 import errno
 from collections.abc import Iterable, Iterator, Mapping, Sequence
+from contextlib import contextmanager
 from pathlib import Path
+from typing import Final
 
+from cilia.abi import maps
+from cilia.abi.enums import DeviceRole
+from cilia.abi.structs import Device
+from cilia.contracts.agent import LoopName
 from cilia.kernel.datapath.descriptor import Descriptor
+from cilia.kernel.datapath.errors import DatapathError, KernelError
+from cilia.kernel.datapath.links import AttachType, ensure_attached
 from cilia.kernel.datapath.objects import LoadedObject
 from cilia.runtime.netlink.tc import HANDLE, Filter, TcBlocks, TrafficControl
 from services.agent.base.config import Config
 from services.agent.base.datapath.loader.attachments import (
     FROM_POD,
+    LINK,
     TO_POD,
+    XDP_LINKS,
     AttachPoint,
     attach_all,
     attach_points,
     attached_program,
+    drop_links,
     drop_pod_links,
 )
 from services.agent.base.datapath.loader.auxiliary import AuxiliaryBpfObject
-from services.agent.base.datapath.loader.datapath import install_datapath, load_datapath, needs_reload
-from services.agent.base.datapath.loader.device_map import updating_devices
+from services.agent.base.datapath.loader.datapath import install_datapath, load_auxiliary, load_datapath, needs_reload
 from services.agent.base.datapath.loader.devices import NodeDevices
 from services.agent.base.datapath.loader.egress_hooks import EgressHooks
 from services.agent.base.datapath.loader.host_hooks import HostHooks
 from services.agent.base.datapath.loader.socket_hooks import SocketHooks
-from services.agent.base.datapath.loader.xdp_hooks import XdpHooks
+from services.agent.base.datapath.netlink.drivers import Driver, read_drivers, transmits_xdp
 from services.agent.base.datapath.netlink.queries import has_device
+
+PROGRAM: Final = "balance_xdp"
+XDP_FLAGS_DRV_MODE: Final = 1 << 2
+ATTACH_ERRORS: Final = {
+    errno.EOPNOTSUPP: "its driver does not support XDP in the current configuration",
+    errno.ERANGE: "its MTU is too large for XDP",
+    errno.EINVAL: "its driver rejected XDP, usually because of its MTU or queue count",
+    errno.EBUSY: "it has another XDP program",
+    errno.EEXIST: "it has another XDP program",
+}
 
 
 class Programs:
@@ -276,3 +296,86 @@ def missing_links(found: Mapping[AttachPoint, int], wanted: Mapping[str, int]) -
         if program != wanted[point.program]:
             name, expected = point.program, wanted[point.program]
             yield f"{name} on device {point.ifindex} was program {program}, not {expected}"
+
+
+@contextmanager
+def updating_devices(objects: LoadedObject, devices: Mapping[int, Device]) -> Iterator[None]:
+    """Write ``devices`` around a block that attaches their programs.
+
+    It is updated in two steps, before and after the programs are attached. See bpf/maps/device.h.
+
+    A device's programs must know its link type from their first packet on. Pods' packets must not
+    be routed to the device before its programs are there, so it gets its role only afterwards.
+    """
+    with objects.map(maps.DEVICES) as table:
+        found = {index: each for index, each in table.items() if each.role != DeviceRole.ROUTER}  # those are pods'
+        table.update_many(
+            (index, device._replace(role=DeviceRole.UNKNOWN))
+            for index, device in devices.items()
+            if index not in found or found[index].is_l3 != device.is_l3
+        )
+        yield
+        table.delete_many(found.keys() - devices.keys())
+        table.update_many(each for each in devices.items() if found.get(each[0]) != each[1])
+
+
+# Attaches the XDP program (bpf/xdp.c) to the uplinks whose drivers run it without packet loss.
+#
+# The tc programs stay on every uplink and do the same work, so XDP can be attached and detached
+# under traffic.
+
+
+class XdpHooks(AuxiliaryBpfObject):
+    """The program in the drivers of the uplinks."""
+
+    NAME = LoopName.XDP
+    DIRECTORY = XDP_LINKS
+    LOSS = "load balancing uses TC instead of XDP"
+
+    @property
+    def is_wanted(self) -> bool:
+        """Whether the setting ``balancer.xdp`` is on."""
+        return self._config.balancer.xdp
+
+    def _load(self) -> LoadedObject:
+        try:
+            return load_auxiliary(self._config, self._devices, "xdp.o")
+        except DatapathError:
+            self.detach()  # a previous agent's program may have other settings than the tc programs
+            raise
+
+    def _attach(self, objects: LoadedObject) -> str:
+        drivers = read_drivers()
+        obstacles = {
+            uplink: self._lacks_ethernet(uplink) or why_xdp_unsafe(uplink, drivers) or self._attach_at(uplink, objects)
+            for uplink in self._devices.uplinks
+            if uplink in drivers
+        }
+        drop_links(self._pins, (_pin_of(uplink) for uplink, obstacle in obstacles.items() if not obstacle))
+        return "; ".join(f"{drivers[uplink].device}: {obstacle}" for uplink, obstacle in obstacles.items() if obstacle)
+
+    def _lacks_ethernet(self, uplink: int) -> str:
+        device = self._devices.entries.get(uplink)
+        return "it has no Ethernet header" if device and device.is_l3 else ""
+
+    def _attach_at(self, uplink: int, objects: LoadedObject) -> str:
+        pin = self._pins / _pin_of(uplink)
+        try:
+            ensure_attached(pin, objects.program(PROGRAM), AttachType.XDP, uplink, XDP_FLAGS_DRV_MODE).close()
+        except KernelError as error:
+            return ATTACH_ERRORS.get(error.errno, str(error))
+        return ""
+
+
+def why_xdp_unsafe(uplink: int, drivers: dict[int, Driver]) -> str:
+    """Return why a device would lose packets with XDP attached, or an empty string."""
+    for each in drivers.values():
+        if each.kind == "vlan" and each.lower == uplink:
+            return f"it carries {each.device}, whose VLAN tags its driver may hide from XDP"
+    if drivers[uplink].kind == "veth" and not transmits_xdp(uplink):
+        return "its veth peer needs GRO or an XDP program to receive XDP_TX frames (detected from Linux 6.3 on)"
+    return ""
+
+
+def _pin_of(uplink: int) -> str:
+    return f"{LINK}{PROGRAM}_{uplink}"

@@ -3,18 +3,24 @@ directory of ``cilia-proxy`` exists on the node.
 """
 
 import asyncio
+import errno
+import fcntl
+import logging
+import os
+import stat
 import time
-from collections.abc import Set
-from contextlib import closing
+from collections.abc import Callable, Set
+from contextlib import closing, suppress
 from pathlib import Path
 from typing import Final
 
-from cilia.envoy.access_log import FLUSH_MILLISECONDS
-from cilia.model.http.files import ACCESS_LOG, CONTROL_SOCKET, STATE_FILE
+import msgspec
+
+from cilia.envoy.access_log import FLUSH_MILLISECONDS, MAX_LINE
+from cilia.model.http.files import ACCESS_LOG, CONTROL_SOCKET, STATE_FILE, SYNC_SECONDS, ProxyStatus
 from cilia.runtime.concurrency.notify import Wakeup
 from cilia.runtime.files.directory_watch import DirectoryWatch
-from services.agent.core.flows.http.discards import poll_discarded_lines
-from services.agent.core.flows.http.pipe import LogPipe
+from services.agent.base.helper_process import read_socket
 from services.agent.core.flows.http.requests import RequestFlows
 from services.agent.core.flows.http.secret_headers import SecretHeaders
 
@@ -26,6 +32,59 @@ BURST_SECONDS: Final = 4.0
 Above half of this value, allowed requests are only counted, because sleeping could fill the pipe
 and lose denials.
 """
+log = logging.getLogger(__name__)
+
+POLL_SECONDS: Final = 5.0
+PIPE_BYTES: Final = 1 << 20
+READ_BYTES: Final = 64 << 10
+"""About 400 requests. The loop's other work runs between two reads."""
+
+
+class LogPipe:
+    """Reads whole lines. It creates the pipe unless the supervisor has done so.
+
+    Raises:
+        OSError: The pipe cannot be opened, or another kind of file has its name.
+    """
+
+    def __init__(self, path: Path) -> None:
+        with suppress(FileExistsError):
+            os.mkfifo(path, 0o600)
+        if not stat.S_ISFIFO(path.lstat().st_mode):
+            raise OSError(errno.EINVAL, "not a named pipe", str(path))
+        self._path = path
+        # As a writer too, the agent sees no end of file while Envoy is not running.
+        self._fd = os.open(path, os.O_RDWR | os.O_NONBLOCK | os.O_NOFOLLOW)
+        self._partial = b""
+        with suppress(PermissionError):  # above fs.pipe-max-size; a smaller pipe works too
+            if fcntl.fcntl(self._fd, fcntl.F_GETPIPE_SZ) < PIPE_BYTES:
+                fcntl.fcntl(self._fd, fcntl.F_SETPIPE_SZ, PIPE_BYTES)
+
+    @property
+    def is_removed(self) -> bool:
+        """Whether the pipe has been deleted or replaced."""
+        try:
+            return not os.path.samestat(self._path.stat(), os.fstat(self._fd))
+        except FileNotFoundError:
+            return True
+
+    def read(self) -> bytes:
+        """Return the next lines, each with its LF; empty if no line is complete."""
+        try:
+            data = self._partial + os.read(self._fd, READ_BYTES)
+        except BlockingIOError:
+            return b""
+        end = data.rfind(b"\n") + 1
+        self._partial = data[end:] if len(data) - end <= MAX_LINE else b"?"
+        return data[:end]
+
+    def fileno(self) -> int:
+        """Return the descriptor, to wait until it is readable."""
+        return self._fd
+
+    def close(self) -> None:
+        """Close the pipe. Unread lines stay in it for the next agent."""
+        os.close(self._fd)
 
 
 class LogReader:
@@ -84,3 +143,19 @@ class LogReader:
                 owed = min((time.thread_time() - began) / self._share, BURST_SECONDS / 4)
                 rested = max(rested, time.monotonic()) + owed
                 await asyncio.sleep(max(rested - BURST_SECONDS - time.monotonic(), 0))
+
+
+async def poll_discarded_lines(control_socket: Path, has_read: Wakeup, add: Callable[[int], None]) -> None:
+    """Pass each increase of the number to ``add``, until cancelled. An idle log causes no work."""
+    known = 0
+    while True:
+        await has_read.wait()
+        await asyncio.sleep(POLL_SECONDS)
+        try:
+            response = await read_socket(control_socket, 2 * SYNC_SECONDS)
+            total = msgspec.json.decode(response, type=ProxyStatus).discarded_flows
+        except (OSError, msgspec.DecodeError) as error:
+            log.debug("failed to get the number of discarded HTTP flows from cilia-proxy, will retry: %s", error)
+            continue
+        add(total - known if total >= known else total)  # a restarted cilia-proxy counts from 0
+        known = total

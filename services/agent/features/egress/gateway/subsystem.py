@@ -2,28 +2,34 @@
 
 import asyncio
 import logging
+import socket
 import time
-from collections.abc import Awaitable, Callable, Iterable
-from contextlib import closing
+from collections import defaultdict
+from collections.abc import Awaitable, Callable, Iterable, Iterator, Mapping, Sequence
+from contextlib import closing, suppress
+from dataclasses import replace
+from ipaddress import ip_address, ip_network
+from itertools import islice
 from typing import Final
 
+from cilia.abi.structs import EgressExit, EgressNatGroup
 from cilia.contracts.egress import EgressPolicy, GatewayGroup, ServedGroup
 from cilia.kernel.datapath.errors import DatapathError
 from cilia.runtime.concurrency.notify import Signal, Wakeup, wait_readable
 from cilia.runtime.process.lifecycle import Loop
+from services.agent.base.address import ip_text, unpack_ip
 from services.agent.base.config import Config
 from services.agent.base.datapath.kernel import Kernel
 from services.agent.base.datapath.loader.devices import VXLAN
 from services.agent.base.datapath.netlink.xfrm import read_outbound_selectors
 from services.agent.base.subsystem import Subsystem
 from services.agent.core.conntrack.gc import ConntrackGc
-from services.agent.features.egress.gateway.desired import GroupPlan, plan_group
+from services.agent.core.nat.health import UNROUTED
+from services.agent.features.egress.gateway.desired import GroupPlan, is_ready, plan_group, withhold
 from services.agent.features.egress.gateway.host import read_host
 from services.agent.features.egress.gateway.ipsec import respect_ipsec
 from services.agent.features.egress.gateway.maps import GatewayMaps
-from services.agent.features.egress.gateway.peers import TICK_SECONDS, PeerSockets
-from services.agent.features.egress.gateway.reconciler import GroupReconciler
-from services.agent.features.egress.gateway.routes import RouteCheck
+from services.agent.features.egress.gateway.peers import TICK_SECONDS, PeerSockets, PeerSync
 from services.agent.features.egress.policies import EgressPolicies, EgressReport
 from services.agent.features.egress.source.wire import Wire
 
@@ -35,6 +41,61 @@ MAX_SWEEP_SECONDS: Final = 600.0
 """Sweeps must renew the reservations in cilia_nat, which last for an hour."""
 CROWDED: Final = 0.5
 SWEEP_CPU_SHARE: Final = 0.1
+MAX_SAMPLES: Final = 8
+
+
+class GroupReconciler:
+    """The groups of a node that has the gateway's maps.
+
+    Attributes:
+        filling: Groups that wait only for the mappings of their peers.
+    """
+
+    def __init__(
+        self, maps: GatewayMaps, send: Callable[[str, int, bytes], None], on_settled: Callable[[], None]
+    ) -> None:
+        self.maps = maps
+        self.sync = PeerSync(maps, send, on_settled)
+        self._entries: Mapping[int, EgressNatGroup] = dict(maps.served.items())
+        self._plans: Mapping[int, GroupPlan] = {}
+        self.filling: frozenset[int] = frozenset()
+
+    @property
+    def ready(self) -> frozenset[int]:
+        """The groups whose probes the kernel answers. They stay ready across an agent's restart."""
+        return frozenset(number for number, entry in self._entries.items() if is_ready(entry))
+
+    def apply(self, plans: Mapping[int, GroupPlan]) -> None:
+        """Serve exactly these groups. Raises DatapathError."""
+        shared = defaultdict[str, list[int]](list)
+        for number, plan in plans.items():
+            for peer in plan.peers:
+                shared[peer].append(number)
+        self.sync.set_peers(shared)
+        starting = {number for number, plan in plans.items() if is_ready(plan.entry)} - self.ready
+        for peer in {peer for number in starting - self.filling for peer in plans[number].peers}:
+            self.sync.restart(peer)
+        self.filling = frozenset(
+            number for number in starting if any(self.sync.is_awaited(peer, number) for peer in plans[number].peers)
+        )
+        entries = {
+            number: withhold(plan.entry) if number in self.filling else plan.entry for number, plan in plans.items()
+        }
+        covered = (each for plan in plans.values() for each in plan.covered)
+        self.maps.set_groups(entries, {number for number, plan in plans.items() if plan.is_floating}, covered)
+        self._entries, self._plans = entries, plans
+
+    def describe(self) -> dict[int, ServedGroup]:
+        """Return the state of each group."""
+        shortages = self.maps.read_shortages()
+        return {
+            number: ServedGroup(
+                tuple(ip_text(unpack_ip(each.address)) for each in (plan.entry.ipv4, plan.entry.ipv6) if each.is_ready),
+                plan.problem,
+                shortages.get(number, ()),
+            )
+            for number, plan in self._plans.items()
+        }
 
 
 class EgressGateway(Subsystem):
@@ -225,3 +286,53 @@ class EgressGateway(Subsystem):
                     self._groups.sync.receive(*received)
                 except DatapathError as error:
                     log.warning("failed to exchange NAT mappings with %s, will retry: %s", received[0], error)
+
+
+# Detects that a gateway has lost its routes to a policy's destinations, so that pods fail over.
+#
+# A gateway that never had such a route stays in use, because a wide CIDR may stand for a few
+# servers that have their own routes.
+
+
+class RouteCheck:
+    """Remembers the pairs of egress address and destination that have had a route."""
+
+    def __init__(self) -> None:
+        self._was_routed: set[tuple[str, str]] = set()
+
+    def apply(self, plans: Mapping[int, GroupPlan], destinations: Mapping[int, Sequence[str]]) -> dict[int, GroupPlan]:
+        """Return the plans, in which a family that has lost all its routes is not ready."""
+        checked, current = dict(plans), set[tuple[str, str]]()
+        for number, plan in plans.items():
+            exits, problems = list[EgressExit](), [plan.problem]
+            for each in (plan.entry.ipv4, plan.entry.ipv6):
+                address = ip_text(unpack_ip(each.address))
+                pairs = {(address, sample) for sample in islice(_samples(address, destinations[number]), MAX_SAMPLES)}
+                routed = {pair for pair in pairs if each.is_ready and _has_route(*pair)}
+                current |= routed | (pairs & self._was_routed)
+                is_lost = each.is_ready and not routed and not pairs.isdisjoint(self._was_routed)
+                exits.append(each._replace(is_ready=0) if is_lost else each)
+                problems.append(f"the routes from {address} to the destinations are gone" if is_lost else "")
+            entry = plan.entry._replace(ipv4=exits[0], ipv6=exits[1])
+            checked[number] = replace(plan, entry=entry, problem="; ".join(filter(None, problems)))
+        self._was_routed = current
+        return checked
+
+
+def _samples(address: str, cidrs: Sequence[str]) -> Iterator[str]:
+    """Yield one host of each CIDR that has the family of ``address``."""
+    for cidr in cidrs:
+        if (":" in cidr) == (":" in address):
+            network = ip_network(cidr)
+            yield str(
+                network[network.num_addresses // 3] if network.prefixlen else ip_address(UNROUTED[network.version])
+            )
+
+
+def _has_route(source: str, destination: str) -> bool:
+    family = socket.AF_INET6 if ":" in source else socket.AF_INET
+    with suppress(OSError), socket.socket(family, socket.SOCK_DGRAM) as lookup:
+        lookup.setsockopt(socket.IPPROTO_IP, socket.IP_TRANSPARENT, 1)  # the address may be floating
+        lookup.bind((source, 0))
+        return not lookup.connect_ex((destination, 9))  # sends nothing
+    return False

@@ -7,8 +7,7 @@ from cilia.abi.enums import DropReason, Hook, Outcome
 from cilia.abi.structs import Metric
 from cilia.kernel.datapath.objects import LoadedObject
 from cilia.runtime.diagnostics.metrics import Metrics
-from services.agent.base.metrics.packets import PacketCounters
-from services.agent.base.metrics.reasons import DROP_REASON_LABELS
+from services.agent.base.metrics.packets import DROP_REASON_LABELS, PacketCounters
 
 
 class FakeObjects:

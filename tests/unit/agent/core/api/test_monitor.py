@@ -6,8 +6,7 @@ import pytest
 
 from cilia.contracts.flow_events import Flow, FlowKind, FlowVerdict
 from cilia.contracts.ids import NodeName
-from services.agent.core.api.monitor import MAX_UNREAD_BYTES
-from services.agent.core.api.socket import ApiSocket
+from services.agent.core.api.socket import MAX_UNREAD_BYTES, ApiSocket
 from services.agent.core.flows.reader import FlowSignal
 from tests.unit.agent.core.api.test_socket import caller
 from tests.unit.agent.loops import running, until

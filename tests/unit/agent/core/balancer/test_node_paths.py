@@ -6,7 +6,7 @@ from unittest.mock import MagicMock, Mock
 import pytest
 
 from services.agent.base.config import NativeFallback, RoutingMode
-from services.agent.core.balancer.node_paths import NodePaths
+from services.agent.core.balancer.subsystem import NodePaths
 
 
 @pytest.mark.parametrize(

@@ -8,9 +8,8 @@ from msgspec.structs import replace
 
 from cilia.contracts.services import Backend, BackendKey, BackendState, Balancing, Service, ServicePort, ServiceType
 from laboratory.service_maps import HERE
-from services.agent.core.balancer.desired import build_any_entries, build_entries
+from services.agent.core.balancer.desired import build_any_entries, build_entries, build_plain_entries
 from services.agent.core.balancer.directory import ServiceView
-from services.agent.core.balancer.plain import build_plain_entries
 
 PORTS = (ServicePort("a", 6, 80), ServicePort("b", 6, 443), ServicePort("c", 17, 80))
 CLUSTER_IPS = ("10.96.0.1", "fd00:96::1")

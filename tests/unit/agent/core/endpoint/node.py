@@ -20,8 +20,8 @@ from services.agent.core.endpoint.parts import LifecycleDeps
 from services.agent.core.endpoint.publication import row_of
 from services.agent.core.endpoint.records import RecordCounters
 from services.agent.core.endpoint.republication import Republisher
-from services.agent.core.endpoint.restore import restore
 from services.agent.core.endpoint.store import Endpoints, Pod
+from services.agent.core.endpoint.subsystem import restore
 from services.agent.core.endpoint.veth import PodLink
 from services.agent.core.node.pool import ANY_ADDRESS, Addresses, AddressPool, AddressRequest
 

@@ -11,7 +11,7 @@ from services.agent.base.datapath.drift.reporter import Drift, DriftReporter
 from services.agent.core.endpoint.store import Endpoints, Pod
 from services.agent.core.events.log import EventLog
 from services.agent.core.events.sources import record_drift, record_endpoint_change, record_policy_change
-from services.agent.core.policy.acknowledgements import Acknowledgements
+from services.agent.core.policy.subsystem import Acknowledgements
 from tests.fakes.bus import Broker
 
 NODE = NodeName("n1")

@@ -17,9 +17,7 @@ from cilia.runtime.concurrency.notify import Wakeup
 from cilia.runtime.errors import BadConfig
 from services.agent.base.address import ip_to_int, pack_ip
 from services.agent.core.conntrack.pairs import build_flow_key
-from services.agent.core.flows.http.discards import poll_discarded_lines
-from services.agent.core.flows.http.pipe import LogPipe
-from services.agent.core.flows.http.reader import LogReader
+from services.agent.core.flows.http.reader import LogPipe, LogReader, poll_discarded_lines
 from services.agent.core.flows.http.secret_headers import SecretHeaders
 from services.agent.core.flows.reader import HTTP_QUEUE_FLOWS
 from services.agent.features.proxy.settings import ProxyConfig
@@ -163,7 +161,7 @@ def test_http_flow_settings_reject_header_names_that_cannot_be_logged(names):
 
 
 async def test_discarded_access_log_lines_are_counted_across_envoy_supervisor_restart(tmp_path, monkeypatch):
-    monkeypatch.setattr("services.agent.core.flows.http.discards.POLL_SECONDS", 0)
+    monkeypatch.setattr("services.agent.core.flows.http.reader.POLL_SECONDS", 0)
     totals, added, has_read, path = [5, 8, 2], asyncio.Queue(), Wakeup(), tmp_path / "s"
 
     def answer(_, writer):

@@ -8,8 +8,8 @@ from cilia.contracts.ids import Incarnation, NodeName, Revision
 from cilia.contracts.ipam import TellAddresses
 from cilia.contracts.messages import Problem, ProblemCode, Revised
 from cilia.runtime.errors import Failure, Refused, Unavailable
-from services.agent.core.host import publication
-from services.agent.core.host.publication import AddressPublisher
+from services.agent.core.host import subsystem
+from services.agent.core.host.subsystem import AddressPublisher
 from tests.unit.agent.loops import running, until
 from tests.unit.agent.scripted_bus import ScriptedBus
 from tests.unit.agent.tables import turns
@@ -20,7 +20,7 @@ ME = NodeName("node1")
 @pytest.fixture(autouse=True)
 def no_pauses(monkeypatch: pytest.MonkeyPatch) -> None:
     for name in ("FIRST_BACKOFF_SECONDS", "MAX_BACKOFF_SECONDS", "MIN_INTERVAL_SECONDS"):
-        monkeypatch.setattr(publication, name, 0.0)
+        monkeypatch.setattr(subsystem, name, 0.0)
 
 
 class FakeNode:

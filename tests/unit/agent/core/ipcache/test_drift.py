@@ -7,8 +7,8 @@ from cilia.contracts.ids import Identity
 from services.agent.base.address import Prefix, ip_to_int, prefix
 from services.agent.base.datapath.drift.reporter import Drift
 from services.agent.core.ipcache.desired import WORLD_LOCATIONS
-from services.agent.core.ipcache.drift import MAX_INCONCLUSIVE, IpcacheDrift
 from services.agent.core.ipcache.location import Location
+from services.agent.core.ipcache.subsystem import MAX_INCONCLUSIVE, IpcacheDrift
 from tests.unit.agent.core.ipcache.table import FakeIpcacheMap
 from tests.unit.agent.core.ipcache.test_reconciler import POD, WEB, Agent
 

@@ -2,7 +2,7 @@
 
 from cilia.abi import maps
 from services.agent.base.address import prefix
-from services.agent.core.nat.maps import NonMasqueradeMap
+from services.agent.core.nat.subsystem import NonMasqueradeMap
 from tests.unit.agent.maps import FakeObjects
 
 OFFICE, BLOCK, BLOCK6 = prefix("192.0.2.0/24"), prefix("10.1.1.0/26"), prefix("fd00:1::/120")

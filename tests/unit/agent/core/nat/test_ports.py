@@ -4,7 +4,7 @@ import asyncio
 
 import pytest
 
-from services.agent.core.nat.ports import NatPortRange
+from services.agent.core.nat.subsystem import NatPortRange
 
 
 class Word:

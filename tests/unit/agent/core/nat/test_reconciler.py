@@ -12,7 +12,7 @@ from services.agent.base.address import Prefix, prefix
 from services.agent.base.reconcile import reconciler as loop
 from services.agent.base.reconcile.plan import WriteResult
 from services.agent.core.nat.desired import NonMasqueradeCidrs
-from services.agent.core.nat.reconciler import NonMasqueradeReconciler
+from services.agent.core.nat.subsystem import NonMasqueradeReconciler
 from tests.unit.agent.loops import running, until
 from tests.unit.agent.tables import MirroredTable, turns
 

@@ -3,7 +3,7 @@
 import asyncio
 
 from cilia.contracts.tables import Node
-from services.agent.core.node.envoy_presence import EnvoyPresence
+from services.agent.core.node.subsystem import EnvoyPresence
 from tests.fakes.clock import in_fake_time
 from tests.unit.agent.core.node.test_membership import N1, answer
 from tests.unit.agent.core.node.test_registration import Setting

@@ -8,7 +8,7 @@ import pytest
 from cilia.abi import maps
 from cilia.abi.enums import GatewayFamily
 from services.agent.base.address import ip_to_int, pack_ip
-from services.agent.core.node.gateways import GatewayMap
+from services.agent.core.node.subsystem import GatewayMap
 from tests.unit.agent.maps import FakeMap, FakeObjects
 
 IPV4, IPV6, OTHER = ip_to_int("10.1.0.1"), ip_to_int("fd00::1"), ip_to_int("198.51.100.1")

@@ -5,7 +5,7 @@ import pytest
 
 from cilia.contracts.ids import Identity, NodeName, Revision
 from cilia.contracts.realisation import Acknowledgement
-from services.agent.core.policy.acknowledgements import Acknowledgements
+from services.agent.core.policy.subsystem import Acknowledgements
 from tests.unit.agent.scripted_bus import ScriptedBus
 
 NODE, WEB, DB = NodeName("node1"), Identity(300), Identity(301)

@@ -6,7 +6,7 @@ import asyncio
 from collections.abc import Iterable
 
 from cilia.contracts.tables import PolicyKey
-from services.agent.core.policy.cleanup import Cleanups, split_at_grace_periods
+from services.agent.core.policy.contents import Cleanups, split_at_grace_periods
 from services.agent.core.policy.instructions import AwaitGracePeriod, ClearNextVersion, DeleteEntries, Instruction
 from services.agent.core.policy.maps import PolicyMaps
 from tests.unit.agent.core.policy.test_reconciler import port

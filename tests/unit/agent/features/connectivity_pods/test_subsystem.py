@@ -19,8 +19,7 @@ from services.agent.base.datapath.kernel import Kernel
 from services.agent.base.errors import PoolExhausted
 from services.agent.core.endpoint.subsystem import EndpointSubsystem
 from services.agent.features.connectivity_pods import subsystem as probes
-from services.agent.features.connectivity_pods.probe import ProbePod
-from services.agent.features.connectivity_pods.subsystem import ProbeSubsystem
+from services.agent.features.connectivity_pods.subsystem import ProbePod, ProbeSubsystem
 
 LOOPBACK = "127.0.0.1"
 

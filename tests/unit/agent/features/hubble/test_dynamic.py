@@ -12,7 +12,7 @@ import pytest
 from cilia.flows.hubble.dynamic_exports import find_exports, read_exports
 from cilia.manifests.errors import BadPolicy
 from laboratory.wait import wait_until
-from services.agent.features.hubble.export import dynamic
+from services.agent.features.hubble.export import subsystem
 from services.agent.features.hubble.export.writer import CpuBudget
 from tests.fakes.clock import end
 from tests.unit.agent.features.hubble.test_export import open_export
@@ -48,7 +48,7 @@ class Node:
 
 @pytest.fixture
 async def node(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> AsyncIterator[Node]:
-    monkeypatch.setattr(dynamic, "RELOAD_SECONDS", 0.01)
+    monkeypatch.setattr(subsystem, "RELOAD_SECONDS", 0.01)
     made = Node(tmp_path)
     (loop,) = made.export.loops().values()
     running = asyncio.create_task(loop())

@@ -4,7 +4,7 @@ from types import SimpleNamespace
 
 from cilia.contracts.agent import HostPort
 from services.agent.base.config import Config
-from services.agent.features.node_health.node_port import HealthPort
+from services.agent.features.node_health.subsystem import HealthPort
 
 
 def test_agent_frees_its_health_port_while_a_pod_uses_it_as_host_port():

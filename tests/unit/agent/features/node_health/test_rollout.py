@@ -8,7 +8,7 @@ from msgspec.structs import replace
 
 from services.agent.base.config import Config
 from services.agent.base.subsystem import Subsystem
-from services.agent.core.api.readiness import Readiness
+from services.agent.core.api.subsystem import Readiness
 from services.agent.features.node_health.paths import plan_probes
 from services.agent.features.node_health.rollout import BASELINE_FILE, RolloutSubsystem
 from services.agent.features.node_health.settings import HealthConfig

@@ -16,8 +16,7 @@ from cilia.runtime.net.netns import inside
 from laboratory.service_maps import service_view
 from laboratory.wait import wait_until, wait_while
 from services.agent.features.service_health import ports as module
-from services.agent.features.service_health.ports import MAX_BYTES, HealthPorts
-from services.agent.features.service_health.response import build_responses
+from services.agent.features.service_health.ports import MAX_BYTES, HealthPorts, build_responses
 from tests.fakes.clock import settle
 from tests.unit.agent.loops import running
 

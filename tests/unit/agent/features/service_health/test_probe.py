@@ -10,8 +10,8 @@ import pytest
 
 from cilia.contracts.services import BackendKey, HealthCheck
 from cilia.runtime.net.listener import listen
-from services.agent.features.service_health.probe import _evaluate_response, probe
 from services.agent.features.service_health.results import Target
+from services.agent.features.service_health.subsystem import _evaluate_response, probe
 
 
 async def is_alive(node: str) -> bool:

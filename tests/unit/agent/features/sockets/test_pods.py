@@ -10,7 +10,7 @@ from cilia.contracts.ids import EndpointId
 from laboratory.simulation.kernel.maps import MemoryObjects
 from services.agent.base.address import parse_packed
 from services.agent.core.endpoint.store import Pod
-from services.agent.features.sockets.pods import SocketPods
+from services.agent.features.sockets.subsystem import SocketPods
 
 POD = Pod(
     id=EndpointId(1),

@@ -10,7 +10,7 @@ from cilia.contracts.agent import HostPort
 from services.agent.base.address import ip_text, ip_to_int, unpack_ip
 from services.agent.core.balancer.directory import ServiceDirectory
 from services.agent.core.balancer.frontends import routes_of
-from services.agent.features.workloads.host_ports import HostPorts, host_port_service
+from services.agent.features.workloads.subsystem import HostPorts, host_port_service
 from tests.fakes.clock import in_fake_time
 from tests.unit.agent.core.endpoint.node import NODE, Node
 from tests.unit.agent.features.workloads.node import Kubelet, row

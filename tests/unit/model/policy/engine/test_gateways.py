@@ -23,7 +23,7 @@ from cilia.model.policy.explain.explanation import explain_flow
 from cilia.model.policy.explain.flow_ends import UnknownPeer, end_of_identity
 from cilia.model.policy.explain.packet import Packet
 from cilia.model.policy.language.parse import parse_policies
-from cilia.model.policy.observed.flow_ends import RecordedEnds
+from cilia.model.policy.observed.evaluator import RecordedEnds
 from cilia.model.policy.observed.flows import ObservedFlow
 from cilia.model.policy.observed.proposal import WorkloadFilter, make_policies
 from cilia.model.policy.simulate.cluster import build_cluster

@@ -8,7 +8,7 @@ from cilia.contracts.ids import Identity
 from cilia.contracts.labels import NAMESPACE, workload
 from cilia.contracts.shared_rules import CHUNK_BYTES, SHARED_RULES, RowKind
 from cilia.manifests.errors import PolicyError
-from cilia.model.policy.engine import shared_specs
+from cilia.model.policy.engine import shards
 from cilia.model.policy.engine.combination import OwnRules, SharedRules
 from cilia.model.policy.engine.comparison import Comparison
 from cilia.model.policy.engine.engine import INIT, Engine
@@ -73,7 +73,7 @@ def test_new_peer_affects_only_the_subjects_of_its_rule() -> None:
 
 
 def test_spec_is_shared_while_it_has_many_subjects(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(shared_specs, "MIN_SHARED_SUBJECTS", 2)
+    monkeypatch.setattr(shards, "MIN_SHARED_SUBJECTS", 2)
     engine = cluster(policy("web", app("frontend"), app("monitor")))
     assert SHARED_RULES in engine.apply([pod(NEW, "frontend", "other")])
     assert engine.apply([policy("web", app("frontend"), app("monitor"), 81)]).keys() == {SHARED_RULES}

@@ -14,8 +14,7 @@ from cilia.model.policy.engine.events import PolicyPut
 from cilia.model.policy.explain.packet import Packet
 from cilia.model.policy.language.parse import parse_policies
 from cilia.model.policy.observed.comparison import change_policies, compare
-from cilia.model.policy.observed.evaluator import FlowEvaluator
-from cilia.model.policy.observed.flow_ends import RecordedEnds
+from cilia.model.policy.observed.evaluator import FlowEvaluator, RecordedEnds
 from cilia.model.policy.observed.flows import merge_flows, name_of
 from cilia.model.policy.observed.record import BadFlows, read_flows
 from cilia.model.policy.observed.shadow import ShadowEvaluator

@@ -16,8 +16,13 @@ from services.agent.base.config import Config
 from services.agent.base.datapath.loader import programs as module
 from services.agent.base.datapath.loader.attachments import AttachPoint, attach_points
 from services.agent.base.datapath.loader.devices import NodeDevices
-from services.agent.base.datapath.loader.programs import Programs, missing_links, third_party_filters, unbound_devices
-from services.agent.base.datapath.loader.xdp_hooks import XdpHooks
+from services.agent.base.datapath.loader.programs import (
+    Programs,
+    XdpHooks,
+    missing_links,
+    third_party_filters,
+    unbound_devices,
+)
 
 BLOCKS = TcBlocks(0xC111A, 0xC111B)
 BOUND = (0xC111A, 0xC111B)

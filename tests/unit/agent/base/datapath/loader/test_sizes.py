@@ -7,8 +7,8 @@ import pytest
 
 from cilia.abi import maps
 from cilia.runtime.errors import BadConfig
+from services.agent.base.datapath.loader.datapath import CONNTRACK_MAPS, entry_bytes, max_entries
 from services.agent.base.datapath.loader.settings import MapSizes
-from services.agent.base.datapath.loader.sizes import CONNTRACK_MAPS, entry_bytes, max_entries
 
 GIB = 1 << 30
 SHARED = (*CONNTRACK_MAPS, maps.NAT)
