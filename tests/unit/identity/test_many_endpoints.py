@@ -54,7 +54,9 @@ async def test_cli_finds_endpoints_by_paged_search_without_reading_all_endpoints
     monkeypatch.setattr(requests, "PAGE_BYTES", 3000)
     monkeypatch.setattr("cilia.client.session.MAX_SUGGESTED", 10)
     index = loaded(PODS[::-1])[0].endpoints
-    request = AsyncMock(side_effect=lambda _, asked, *__, **___: run_sync(search.search_endpoints(index, asked.search)))
+    request = AsyncMock(
+        side_effect=lambda _, asked, *__, **___: run_sync(requests.search_endpoints(index, asked.search))
+    )
     session = Session(Mock(request=request), "test")
     monkeypatch.setattr(session, "read", AsyncMock(side_effect=AssertionError))
     assert await session.endpoints(namespace="shop") == PODS
