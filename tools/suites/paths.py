@@ -9,8 +9,9 @@ from typing import Final
 from tools.suites.catalog import InCi, Suite
 
 _CODE: Final = "(?:cilia|services|bpf|deploy|laboratory)/"
-_AGENT_GROUP: Final = "services/agent(?>/(?:datapath|lb|monitoring|network|pods|security)(?=/)|)"
-_PACKAGE: Final = re.compile(rf"(?:{_AGENT_GROUP}|bpf/lib|services|cilia|deploy)/(?!agent/)[^/]+/")
+_LAYER: Final = "cilia/(?:cli|kernel|model|runtime|store)|services/agent(?:/(?:base|core|features|programs))?|bpf/lib"
+"""Folders that only group packages."""
+_PACKAGE: Final = re.compile(rf"(?>(?:{_LAYER})(?=/)|services|cilia|deploy)/[^/]+/")
 """Directories that paths.toml must assign to a suite."""
 
 
