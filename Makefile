@@ -9,7 +9,7 @@ unexport PYTHONDONTWRITEBYTECODE
 # Tests mostly wait for processes and for the kernel, so more workers than CPUs are useful.
 PARALLEL := -n 4 --dist loadfile --no-loadscope-reorder
 
-.PHONY: help setup build demo dist packages images test test-all suites plan test-cluster test-page pictures compose kubernetes scan simulation screens reference abi complexity kernels kernels-arm64 format figures check bench proofs clean
+.PHONY: help setup build demo dist packages images test test-all suites plan test-cluster test-page pictures compose kubernetes scan simulation screens reference abi complexity kernels kernels-arm64 format check bench proofs clean
 
 help: ## list the targets
 	@grep -hE '^[a-z0-9-]+:.*##' $(MAKEFILE_LIST) | sed -E 's/^([a-z0-9-]+):.*## /  \1\t/'
@@ -94,9 +94,6 @@ format: setup ## format Python, C and the web page
 	@clang-format -i $(C_SOURCES)
 	@$(PYTHON) tools/build.py --npm format
 
-figures: ## print code metrics, such as size and duplication (BASE=REV compares with a revision)
-	@$(PYTHON) -m tools.figures $(if $(BASE),--base $(BASE))
-
 check: setup ## check style, types, layers, generated files, compatibility and verifier complexity
 	@$(MAKE) --no-print-directory --keep-going --jobs 2 --output-sync check-source check-generated check-bpf
 
@@ -117,7 +114,7 @@ check-bpf:
 	$(PYTHON) -m tools.complexity --check
 
 check-generated:
-	$(PYTHON) -m tools.figures --check
+	$(PYTHON) -m tools.source_checks
 	$(PYTHON) -m tools.suites --check
 	$(PYTHON) -m tools.interface
 

@@ -1,11 +1,11 @@
-"""Tests which files of a checkout or a git revision the code metrics include."""
+"""Tests which files of a checkout the linters read."""
 
 import subprocess
 from pathlib import Path
 
 import pytest
 
-from tools.tree import Source, checked_out, read_tree
+from tools.tree import Source, read_tree
 
 IDENTITY = ("-c", "user.name=t", "-c", "user.email=t@example.org", "-c", "commit.gpgsign=false")
 
@@ -30,53 +30,24 @@ def checkout(tmp_path: Path) -> Path:
     return tmp_path
 
 
-def test_code_metrics_include_python_c_and_test_scripts(tmp_path: Path) -> None:
+def test_linters_include_python_and_c(tmp_path: Path) -> None:
     write(tmp_path, "cilia/a.py", "bpf/a.c", "bpf/lib/a.h", "tests/unit/a.txt", "bench/a.py", "laboratory/a.py")
     write(tmp_path, "bpf/complexity.txt", "tools/bootstrap", "docs/a.py", "setup.py", "cilia/__pycache__/a.py")
     found = [source.path for source in read_tree(tmp_path)]
-    assert found == ["bench/a.py", "bpf/a.c", "bpf/lib/a.h", "cilia/a.py", "laboratory/a.py", "tests/unit/a.txt"]
+    assert found == ["bench/a.py", "bpf/a.c", "bpf/lib/a.h", "cilia/a.py", "laboratory/a.py"]
 
 
-def test_code_metrics_exclude_generated_files(tmp_path: Path) -> None:
+def test_linters_exclude_generated_files(tmp_path: Path) -> None:
     write(tmp_path, "cilia/abi/structs.py", "cilia/abi/maps.py", "cilia/abi/enums.py", "cilia/abi/codec.py")
     assert [source.path for source in read_tree(tmp_path)] == ["cilia/abi/codec.py"]
 
 
-def test_code_metrics_include_untracked_files_but_not_ignored_or_deleted_ones(checkout: Path) -> None:
+def test_linters_include_untracked_files_but_not_ignored_or_deleted_ones(checkout: Path) -> None:
     write(checkout, "cilia/new.py", "cilia/build/made.py")
     (checkout / "cilia/gone.py").unlink()
     assert [source.path for source in read_tree(checkout)] == ["cilia/new.py", "cilia/one.py"]
 
 
-def test_code_metrics_read_git_revision_from_temporary_copy(checkout: Path) -> None:
-    write(checkout, "cilia/one.py", text="changed = 2\n")
-    with checked_out("HEAD", checkout) as root:
-        assert [source.path for source in read_tree(root)] == ["cilia/gone.py", "cilia/one.py"]
-        assert (root / "cilia/one.py").read_text() == "x = 1\n"
-    assert not root.exists()
-
-
-def test_code_metrics_read_directory_without_copying_it(checkout: Path, tmp_path: Path) -> None:
-    with checked_out(str(checkout)) as root:
-        assert root == checkout.resolve()
-    assert checkout.exists()
-
-
-def test_code_metrics_reject_unknown_git_revision(checkout: Path) -> None:
-    with pytest.raises(subprocess.CalledProcessError), checked_out("no-such-revision", checkout):
-        pass
-
-
 @pytest.mark.parametrize(("text", "lines"), [("", []), ("a\n", ["a"]), ("a\n\nb", ["a", "", "b"]), ("\n", [""])])
-def test_code_metrics_count_last_line_with_or_without_trailing_newline(text: str, lines: list[str]) -> None:
+def test_linters_count_last_line_with_or_without_trailing_newline(text: str, lines: list[str]) -> None:
     assert Source("cilia/a.py", text).lines == lines
-
-
-@pytest.mark.parametrize("path", ["cilia/a.py", "services/a/b.py", "bpf/a.c", "tools/a.py"])
-def test_code_metrics_count_shipped_code_and_build_tools_as_source(path: str) -> None:
-    assert Source(path, "").is_source
-
-
-@pytest.mark.parametrize("path", ["tests/a.py", "laboratory/a.py", "bench/a.py", "toolshed/a.py"])
-def test_code_metrics_do_not_count_tests_helpers_or_benchmarks_as_source(path: str) -> None:
-    assert not Source(path, "").is_source
