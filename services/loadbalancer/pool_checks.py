@@ -14,9 +14,8 @@ from msgspec.json import encode
 from cilia.bus.rpc.fanout import Fanout
 from cilia.contracts.announcements import AGENT_ANNOUNCED, Announced, CheckAnnounced
 from cilia.contracts.ids import NodeName
-from cilia.contracts.loadbalancer import AGENT_SERVICES_AWAIT, AwaitServices, ServicesInForce
 from cilia.runtime.concurrency.notify import finishes_within
-from cilia.runtime.errors import NoResponders, Unavailable
+from cilia.runtime.errors import Unavailable
 from cilia.store.kvstore import KvstoreError
 from services.loadbalancer.advertising.conditions import PENDING
 from services.loadbalancer.advertising.reports import AnnouncementReports
@@ -70,13 +69,8 @@ class PoolChecks:
         return bool(tables.expected.groups or tables.reported)
 
     async def ask(self, nodes: Sequence[str], addresses: Sequence[str]) -> dict[str, Announced | None]:
-        """Ask agents. One of release 0.3 or earlier cannot report, so it counts as announcing."""
+        """Ask agents which of some addresses they announce."""
         self._delay_seconds += len(nodes) * (SECONDS_PER_REQUEST + len(addresses) * SECONDS_PER_ADDRESS)
         bus, request = self._informer.bus, CheckAnnounced(tuple(addresses))
         outcomes = await Fanout(bus, AGENT_ANNOUNCED, request).gather(map(NodeName, nodes), RESPONSE_SECONDS)
-        absent = (node for node, each in outcomes.items() if isinstance(each, NoResponders))
-        older = Fanout(bus, AGENT_SERVICES_AWAIT, AwaitServices(timeout_seconds=0))
-        for node, response in (await older.gather(absent, RESPONSE_SECONDS)).items():
-            if isinstance(response, ServicesInForce):
-                outcomes[node] = Announced(request.addresses)
         return {node: each if isinstance(each, Announced) else None for node, each in outcomes.items()}

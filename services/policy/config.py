@@ -32,7 +32,7 @@ class Config(ReplicaConfig, frozen=True, kw_only=True):
     (the shared form). The flat form returns below half of it. With 0, any cluster shares rules.
     """
     flat_form_seconds: float = 21_600.0
-    """Time for which the flat form is kept after an older agent or another program has read it."""
+    """Time for which the flat form is kept after a program that needs it has read it."""
     host_firewall: bool = False
     """Enforce the policies that have a ``nodeSelector``. Set it on all replicas and all agents."""
     host_probation_seconds: float = 180.0

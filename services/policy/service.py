@@ -87,19 +87,18 @@ async def run(config: Config, resolver: EngineResolver, parse: Parse) -> None:
         calls |= POLICY_SERVICES.handled_by(services.list_parts) | POLICY_EDITS.handled_by(informer.edits)
         finder = ConfirmingNodeFinder(informer, waiter.known, waiter.stragglers, denials.find_nodes)
         calls |= POLICY_KNOWN.handled_by(finder.list_or_wait) | POLICY_GATEWAY_DENIALS.handled_by(denials.fetch)
-        form = FormSwitch(bus, informer, config)
+        form = FormSwitch(informer, config)
         await record_layout(etcd, keys, config, time.time())
         await Replica(
             resources=resources,
             unreadable=informer.unreadable,
-            publishers=(informer.policies, informer.resolved),
+            publishers=(informer.policies, informer.resolved, informer.hosts.table),
             calls=calls,
             loops={
                 "informer": informer.run,
                 "flat readers": form.serve_flat_readers,
                 "acknowledgements": lambda: receive_acknowledgements(bus, ledger, capacities.learn, progressed),
                 "unproven nodes": finder.poll_many_nodes,
-                "host assignments": hosts.publish,
                 "inspection": inspector.read_ahead,
                 "gateway denials": denials.run,
                 "newest revision": newest.track_progress,
@@ -121,7 +120,7 @@ async def run(config: Config, resolver: EngineResolver, parse: Parse) -> None:
             metrics=metrics,
             withheld=(POLICY_SECRET_FETCH, POLICY_KNOWN, POLICY_GATEWAY_DENIALS),
             warnings=lambda: (*secrets.warnings, *form.warnings, *hosts.warnings),
-            can_share_rules=True,
+            can_share_rules=True,  # without it, a replica of 0.4 makes the cluster flat
         ).run()
 
 

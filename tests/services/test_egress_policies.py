@@ -95,7 +95,7 @@ async def test_wait_and_status_follow_the_gateways(stage):
             for check in (waits_for, warns):
                 await wait_until(lambda check=check: check(stage, "no gateway that works: n1: no device"))
             await join(stage, "n2", is_on=False)
-            await wait_until(lambda: waits_for(stage, "n2: the agent is too old"))
+            await wait_until(lambda: waits_for(stage, "n2: the agent lacks the setting"))
             await wait_until(lambda: warns(stage, "not enforced on n2"))
             async with agent(stage, "n2", ServedGroup(exhausted=(PortExhaustion("192.0.2.7", "192.0.2.9:80/TCP"),))):
                 realised = await wait(stage)

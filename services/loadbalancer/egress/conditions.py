@@ -14,7 +14,7 @@ MAX_DETAILS: Final = 3
 REDUNDANT: Final = "Redundant"
 _SILENT: Final = "its agent does not respond"
 SETTING: Final = "egress_gateway (Helm: egressGateway.enabled)"
-AGENT_DISABLED: Final = f"the agent is too old, or lacks the setting {SETTING}"
+AGENT_DISABLED: Final = f"the agent lacks the setting {SETTING}"
 
 
 def describe_disabled(nodes: Collection[str]) -> str:

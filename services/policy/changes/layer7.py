@@ -136,8 +136,7 @@ async def _check_nodes(informer: PolicyInformer, findings: Collection[_CheckResu
             text = (
                 f"{each.path}.toPorts: HTTP and TLS rules need Envoy, and allow nothing without it on "
                 f"{', '.join(missing[:_NAMED_NODES])}{more}; install Envoy there, and put it in the agent's PATH or "
-                "its setting proxy.envoy (docs/guides/http.md); if Envoy is already set up, see why 'cilia status' rejects it, "
-                "or upgrade the agent and the ipam component"
+                "its setting proxy.envoy (docs/guides/http.md); if Envoy is already set up, see why 'cilia status' rejects it"
             )
             each.problems.append(Problem(ProblemCode.INVALID, text, f"{each.path}.toPorts", missing[0]))
 

@@ -181,7 +181,7 @@ class HostCache:
         return Host(node, report.state, None, report.wanted, report.confirmed).enforced if report else NO_VERSION
 
     def _is_agent_off(self, node: NodeName) -> bool:
-        """Return True if a node's report is void. An older release's agent cannot withdraw it."""
+        """Return True if a node's report is void, because its agent has the firewall off."""
         return self.is_enabled and node in self.mismatched
 
     def describe(self, node: NodeName) -> Host:

@@ -1,9 +1,8 @@
 """Tracks which version of each shared peer set the nodes have applied. No I/O.
 
 A shared peer set is a list of peer identities that the policies of several pods can refer to,
-instead of each repeating it. Only the agents' acknowledgements show which nodes use a set, and
-agents of earlier releases do not report sets. A newly started replica has missed some
-acknowledgements, so it waits for every node once.
+instead of each repeating it. Only the agents' acknowledgements show which nodes use a set. A
+newly started replica has missed some acknowledgements, so it waits for every node once.
 """
 
 from collections.abc import Mapping

@@ -2,9 +2,7 @@
 
 The form is part of the layout record in etcd, so all replicas switch at one revision. Each reader
 then has to request a snapshot, and that request says whether it understands the shared form.
-
-Replicas of releases before 0.3 ignore the record, and publish the flat form regardless. Every
-message shows its form (:mod:`cilia.contracts.distribution`), so readers never mix the two.
+Every message shows its form (:mod:`cilia.contracts.distribution`), so readers never mix the two.
 """
 
 import asyncio
@@ -15,14 +13,10 @@ from typing import Final
 import msgspec
 from nats.aio.msg import Msg
 
-from cilia.bus import Bus
-from cilia.client.session import Session
 from cilia.contracts.distribution import SnapshotRequest
-from cilia.contracts.messages import Empty
 from cilia.contracts.principals import Role
-from cilia.contracts.replicas import REPLICA_STATUS, ReplicaStatus
 from cilia.runtime.concurrency.notify import Wakeup
-from cilia.runtime.errors import Refused, Unavailable
+from cilia.runtime.errors import Unavailable
 from cilia.store.kvstore import Txn, get, put, unchanged_prefix
 from services.policy.config import Config
 from services.policy.resolution.informer import PolicyInformer
@@ -32,9 +26,6 @@ log = logging.getLogger(__name__)
 
 CHECK_SECONDS: Final = 10.0
 RETRY_SECONDS: Final = 0.5
-START_SECONDS: Final = 0.5
-"""Time for a replica that has just read the layout record to begin to respond to ``status``."""
-RESPONSE_SECONDS: Final = 2.0
 MAX_NAME_CHARACTERS: Final = 128
 _REQUEST_DECODER: Final = msgspec.msgpack.Decoder(SnapshotRequest)
 
@@ -42,8 +33,7 @@ _REQUEST_DECODER: Final = msgspec.msgpack.Decoder(SnapshotRequest)
 class FormSwitch:
     """Every replica runs ``serve_flat_readers``, and the leader also runs ``choose``."""
 
-    def __init__(self, bus: Bus, informer: PolicyInformer, config: Config) -> None:
-        self._session = Session(bus, "")
+    def __init__(self, informer: PolicyInformer, config: Config) -> None:
         self._informer, self._etcd, self._config = informer, informer.etcd, config
         self._layout_key = layout_key(informer.keys)
         self._reader_key = f"{informer.keys.progress(Role.POLICY)}/flat-reader"
@@ -77,22 +67,7 @@ class FormSwitch:
         return is_shared
 
     async def serve_flat_readers(self) -> None:
-        """Switch to the flat form for the readers and replicas that need it, until cancelled."""
-        async with asyncio.TaskGroup() as group:
-            group.create_task(self._watch_replicas())
-            await self._watch_readers()
-
-    async def _watch_replicas(self) -> None:
-        """Look for older replicas. Followers do so too, because the leader may be one of those."""
-        while True:
-            await asyncio.sleep(min(CHECK_SECONDS, self._config.flat_form_seconds))
-            if self._informer.is_shared and (older := _find_older(await self._poll_replicas())):
-                try:
-                    await self._switch_to_flat(older)
-                except Unavailable as error:
-                    log.warning("failed to switch to the flat form of policy, will retry: %s", error)
-
-    async def _watch_readers(self) -> None:
+        """Switch to the flat form for the readers that need it, until cancelled."""
         while True:
             await self._has_reader.wait()
             self._record_again_at = time.monotonic() + self._config.flat_form_seconds / 10
@@ -118,8 +93,6 @@ class FormSwitch:
                     self._obstacle = ""
                 else:
                     self._obstacle = await self._switch_to_shared()
-                    if not self._obstacle:  # it has switched, or another write came first
-                        continue
                 await asyncio.sleep(min(CHECK_SECONDS, self._config.flat_form_seconds))
         finally:
             self._obstacle = ""
@@ -147,32 +120,10 @@ class FormSwitch:
                 f"{reader} does not understand the shared form; upgrade or stop it, and the shared form "
                 f"returns in {left // 60 + 1:.0f} min (setting flat_form_seconds)"
             )
-        await asyncio.sleep(START_SECONDS)
-        if not (replicas := await self._poll_replicas()):
-            return "the policy replicas cannot query each other; after an upgrade, run 'cilia pki init' and reload NATS"
-        if older := _find_older(replicas):
-            return older
-        if len(replicas) < self._config.current_replicas():
-            return "a policy replica does not respond, so its release is unknown"
-        # Each replica that starts writes a mark below the history key.
-        watched = self._layout_key, self._reader_key, self._informer.keys.history(Role.POLICY)
+        watched = self._layout_key, self._reader_key
         write = put(self._layout_key, with_form(values.get(self._layout_key) or first_record(self._config), epoch))
         outcome = await self._etcd.txn(Txn([unchanged_prefix(each, found.revision) for each in watched], (write,)))
         if outcome.succeeded:
             log.info("resolved policy switches to the shared form")
             await self._informer.reach(outcome.revision)
         return ""
-
-    async def _poll_replicas(self) -> list[ReplicaStatus]:
-        try:  # a rollout can have more replicas than expected, so always wait for late responses
-            return await self._session.call_replicas(
-                REPLICA_STATUS.of(Role.POLICY), Empty(), timeout=RESPONSE_SECONDS, are_all=lambda _: False
-            )
-        except (Refused, Unavailable) as error:
-            log.debug("failed to query the policy replicas: %s", error)
-            return []
-
-
-def _find_older(replicas: list[ReplicaStatus]) -> str:
-    older = (each.replica for each in replicas if not each.can_share_rules)
-    return next((f"the policy replica {name} runs an older release" for name in older), "")

@@ -8,8 +8,7 @@ every replica discard its log of updates, which forces the agents to reload.
 During a rolling restart, an old replica may still serve the reload. Each replica that starts
 therefore repeats the write. The last one starts when no old replica is left.
 
-The record also selects the form (:mod:`.form`). To release 0.3, the shared form is an unknown
-layout. Such a replica overwrites the record before it loads, which makes the cluster flat.
+The record also selects the form (:mod:`.form`).
 """
 
 from typing import Final
@@ -40,7 +39,7 @@ def requires_reload(record: bytes | None) -> bool:
 def shared_epoch(record: bytes | None) -> int:
     """Return the epoch in which a record selects the shared form; 0 if it selects the flat form.
 
-    A record from a backup does not count, because older replicas may have started since.
+    A record from a backup has an earlier epoch, and does not count.
     """
     text = (record or b"").partition(_SHARED)[2]
     return int(text) if text.isdigit() else 0

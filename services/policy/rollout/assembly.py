@@ -14,7 +14,6 @@ from cilia.runtime.concurrency.backoff import Backoff
 from cilia.runtime.concurrency.time_slice import run_sync
 from cilia.runtime.errors import Refused, Unavailable
 from cilia.store.kvstore import KvstoreError, Txn, delete, unchanged
-from cilia.store.replica.optional_tables import OptionalTables
 from cilia.store.replica.resources import Resources
 from services.policy.changes.prefix_reservation import PrefixReservation
 from services.policy.config import Config
@@ -27,7 +26,6 @@ from services.policy.rollout.writes import write_records
 
 GRACE_SECONDS: Final = 15.0
 """Time after an assignment from which ``cilia status`` names a node that has not confirmed it."""
-NO_PERMISSION: Final = "host policies are not enforced, because NATS has the permissions of an earlier release"
 ONLY_HERE: Final = "the setting host_firewall is on in the policy component, but off in the agent"
 ONLY_IN_AGENT: Final = "the setting host_firewall is on in the agent, but off in the policy component"
 log = logging.getLogger(__name__)
@@ -44,14 +42,8 @@ class HostRollout:
         self, resources: Resources, config: Config, informer: PolicyInformer, prefixes: PrefixReservation
     ) -> None:
         self._hosts, self._election = informer.hosts, resources.election
-        self._tables = OptionalTables(resources.bus, informer.hosts.table)
-        self._tables.guard(resources.mirror.barrier)
         self.assigner = HostAssigner(informer, config, prefixes)
         self.calls = HostRequests(informer).calls
-
-    async def publish(self) -> None:
-        """Publish the assignments until cancelled."""
-        await self._tables.run(self._election, lambda: self._hosts.is_enabled)
 
     @property
     def warnings(self) -> tuple[str, ...]:
@@ -63,8 +55,6 @@ class HostRollout:
         hosts = self._hosts
         if not (hosts.is_enabled and self._election.leading):
             return ()
-        if self._tables.is_refused:
-            return (NO_PERMISSION,)
         if self.assigner.problem:
             return (self.assigner.problem,)
         return summarize(
@@ -128,7 +118,7 @@ class HostAssigner:
             await informer.etcd.txn(Txn((unchanged(keys.manual, manual),), (delete(keys.manual),)))
 
     async def _reserve(self, documents: dict[str, PolicyObject]) -> None:
-        """Request the identities again, because earlier releases gave host policies none."""
+        """Request the identities again, because a policy that 0.3 or earlier stored has none."""
         prefixes = sorted({prefix for row in documents.values() for prefix in row.prefixes})
         for first in range(0, len(prefixes), PREFIXES_PER_REQUEST):
             await self._prefixes.reserve(prefixes[first : first + PREFIXES_PER_REQUEST])

@@ -2,9 +2,6 @@
 
 Each change also writes a version key. A replica reads that key before it uses its cache, so it
 needs no watch and never serves a stale value.
-
-The prefix is not accessed until the first secret is stored. An upgraded cluster may still have
-older etcd roles, which deny access to it.
 """
 
 import asyncio
@@ -70,7 +67,7 @@ def make_vault(resources: Resources) -> Vault:
 
 
 def _public_fields(plain: bytes) -> Mapping[str, object]:
-    """Return the row that a replica without the key sees, also one of an older release.
+    """Return the row that a replica without the key sees.
 
     Without items, the secret's rules allow nothing, whereas a missing secret may have an inline
     substitute. Without a source version, a Kubernetes Secret is imported again.

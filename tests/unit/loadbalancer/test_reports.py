@@ -5,7 +5,6 @@ from types import SimpleNamespace
 import pytest
 
 from cilia.contracts.announcements import Announced
-from cilia.contracts.loadbalancer import AGENT_SERVICES_AWAIT, ServicesInForce
 from cilia.runtime.errors import NoResponders
 from services.loadbalancer.advertising.conditions import CONFIRMED, PENDING
 from services.loadbalancer.advertising.reports import GRACE_SECONDS, AnnouncementReports
@@ -56,11 +55,11 @@ async def test_two_holders_on_one_link_are_a_conflict():
     assert [(await nodes.check(now)).reason for now in (0, 5, 60)] == ["Announced", "Pending", "Conflict"]
 
 
-async def test_agent_of_an_earlier_release_counts_as_announcing_but_a_dead_one_does_not():
+async def test_dead_agent_does_not_count_as_announcing():
     async def call_node(node, call, _request, **_options):
-        if (node, call) == ("old", AGENT_SERVICES_AWAIT):
-            return ServicesInForce(complete=False)
+        if node == "live":
+            return HOLDS
         raise NoResponders(node, call.name)
 
     checks = PoolChecks(SimpleNamespace(bus=SimpleNamespace(call_node=call_node)))
-    assert await checks.ask(["old", "dead"], [ADDRESS]) == {"old": Announced((ADDRESS,)), "dead": None}
+    assert await checks.ask(["live", "dead"], [ADDRESS]) == {"live": HOLDS, "dead": None}
