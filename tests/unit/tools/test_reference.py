@@ -15,6 +15,7 @@ from cilia.runtime.configuration.config import groups_of, load, old_settings_of,
 from cilia.runtime.configuration.descriptions import describe_field
 from services.agent.base.datapath.loader.settings import MapSizes
 from services.agent.core.flows.settings import FlowMetricsConfig
+from tools.reference import commands
 from tools.reference.__main__ import DIRECTORY, NOTICE
 from tools.reference.helm_values import read_comments
 from tools.reference.limits import SECTIONS
@@ -108,3 +109,17 @@ def test_reference_docs_list_every_policy_and_service_limit() -> None:
         for name in re.findall(r"^MAX_\w+", path.read_text(), re.MULTILINE)
     }
     assert constants - {name for section in SECTIONS.values() for name in section["constants"]} == LIMITS_OF_MESSAGES
+
+
+def test_command_reference_describes_each_option_once_and_names_it_at_every_command() -> None:
+    page = "\n".join(commands.render())
+    rows = re.findall(r"^\| `-.*", page, re.MULTILINE)
+    assert len(rows) == len(set(rows))
+    sections = {each.partition("\n")[0]: each for each in re.split(r"^#+ ", page, flags=re.MULTILINE)}
+    references = re.findall(r"^- As for \[(.+?)\]\(.+?\): (.+)", page, re.MULTILINE)
+    assert references
+    for command, flags in references:
+        for flag in re.findall(r"`(.+?)`", flags):
+            assert re.search(rf"^\| `(\S+, )*{flag}[ ,`]", sections[command], re.MULTILINE), (command, flag)
+    for command in ("cilia monitor", "cilia flows", "cilia top"):
+        assert "--from-pod" in sections[command]
