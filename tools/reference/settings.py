@@ -7,7 +7,7 @@ from typing import Final
 
 from msgspec import NODEFAULT
 
-from cilia.runtime.configuration.config import Group, groups_of, old_settings_of
+from cilia.runtime.configuration.config import Group, groups_of
 from cilia.runtime.configuration.descriptions import describe_default, describe_value
 from cilia.runtime.diagnostics.metrics_tls import MetricsTls
 from tools.reference.markdown import links, table
@@ -52,8 +52,6 @@ def render() -> Iterator[str]:
         shared |= used
         yield from _group(top)
         yield f"It also has these shared settings: {links(used)}."
-        renamed = [(f"`{old.name}`", f"`{'.'.join(old.renamed_to)}`") for old in old_settings_of(config)]
-        yield table(("old name that still works", "current name"), renamed)
         for group in groups:
             if group.name not in used:
                 yield from (f"### {program}: {group.name}", *_group(group))

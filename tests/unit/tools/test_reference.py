@@ -11,7 +11,7 @@ import pytest
 from cilia.abi import maps
 from cilia.abi.enums import DropReason
 from cilia.flows.hubble.metric_options import CONTEXT_LABELS, IDENTIFIERS, OPTIONS
-from cilia.runtime.configuration.config import groups_of, load, old_settings_of, settings_of
+from cilia.runtime.configuration.config import groups_of, load, settings_of
 from cilia.runtime.configuration.descriptions import describe_field
 from services.agent.base.datapath.loader.settings import MapSizes
 from services.agent.core.flows.settings import FlowMetricsConfig
@@ -58,7 +58,7 @@ def test_help_output_lists_every_flag_and_environment_variable(
     with pytest.raises(SystemExit, match="0"):
         load(config, ["--help"], {}, program=program)
     words = set(re.findall(r"[\w-]+", capsys.readouterr().out))
-    for each in (*settings_of(config), *old_settings_of(config)):
+    for each in settings_of(config):
         assert {each.flag, each.variable} <= words
 
 
