@@ -94,7 +94,7 @@ def read_blocks(path: Path) -> list[Block]:
 
 def main() -> None:
     """Run the module of the command line, with a probe on the first loop that it creates."""
-    _, path, _python, _flag, *sys.argv = sys.argv
+    path, sys.argv = sys.argv[1], sys.argv[sys.argv.index("-m") + 1 :]
     create_loop = uvloop.new_event_loop
     with Path(path).open("ab", buffering=0) as output:
 

@@ -2,11 +2,11 @@
 
 from typing import Final
 
-from cilia.client.formatting import MAX_NAMES
 from cilia.client.session import Session
 from cilia.contracts.encryption import IPAM_ENCRYPTION_STATUS, EncryptionStatus, Phase, Plan, Rotation, Step
 from cilia.contracts.messages import Empty, ProblemCode
 from cilia.runtime.errors import Failure, Refused, Unavailable
+from cilia.runtime.text.lists import MAX_NAMES
 
 REPLY_SECONDS: Final = 3.0
 _STATE_TEXTS: Final = {

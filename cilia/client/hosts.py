@@ -5,12 +5,12 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from cilia.client.formatting import join_few
 from cilia.client.session import READ_SECONDS, Session
 from cilia.contracts.flows import RecordedFlow
 from cilia.contracts.host_policy import AGENT_HOST_FIREWALL, POLICY_HOSTS, Host, HostFirewall, InspectHost, ListHosts
 from cilia.contracts.ids import NodeName
 from cilia.runtime.errors import Failure, NoResponders
+from cilia.runtime.text.lists import join_few
 
 MAX_INSPECTED: Final = 50
 """Number of agents that one command asks for their sockets."""

@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Final, TypeVar
 import msgspec
 
 from cilia.bus import Bus
-from cilia.bus.rpc.fanout import Fanout
+from cilia.bus.rpc.fanout import Fanout, call_replicas
 from cilia.client.reporter import LogReporter, Reporter
 from cilia.contracts.agent import EndpointReference
 from cilia.contracts.calls import Call, Q, R
@@ -22,7 +22,7 @@ from cilia.contracts.names import is_label
 from cilia.contracts.principals import ANONYMOUS
 from cilia.contracts.tables import ENDPOINTS, NODES, STALE_NODES, Endpoint, Node, Staleness, Table, with_agents
 from cilia.flows.relay.live import in_background, observe
-from cilia.runtime.errors import BadInput, Failure, NoResponders, Refused, Unavailable, Unknown
+from cilia.runtime.errors import BadInput, Failure, Refused, Unavailable, Unknown
 from cilia.table.subscriber import ALL, TableSubscriber
 from cilia.table.wire import BLOCK_ROWS
 
@@ -32,12 +32,10 @@ if TYPE_CHECKING:  # cilia.bus must import nats first, to leave out aiohttp
 K = TypeVar("K")
 V = TypeVar("V")
 READ_SECONDS = 5.0
-NEXT_REPLY_SECONDS = 0.5
-"""Time to wait for the next replica's response when the number of replicas is unknown."""
+WATCH_SECONDS = 0.5
+"""Interval at which a live stream checks its connection."""
 LOOKUP_SECONDS = 2.0
 """Timeout for optional lookups, without which the caller can continue."""
-LATE_REPLY_SECONDS = 0.02
-"""Time to wait for further responses after all expected replicas have responded."""
 CHANGE_SECONDS = 60.0
 """Timeout for a policy change. Parsing thousands of policies takes seconds, or more under load."""
 MAX_READ_PERIODS: Final = 24
@@ -167,42 +165,8 @@ class Session:
         are_all: Callable[[Sequence[R]], bool] | None = None,
         timeout: float = READ_SECONDS,
     ) -> list[R]:
-        """Send a request to all replicas of a component, and return their responses.
-
-        Args:
-            are_all: Returns True if no response is missing. Without it, the call ends when no
-                further response has arrived for :data:`NEXT_REPLY_SECONDS`.
-
-        Raises:
-            Refused: A replica refuses the request.
-            Unavailable: No replica responds.
-        """
-        responses: asyncio.Queue[bytes] = asyncio.Queue()
-
-        async def deliver(message: "Msg") -> None:
-            responses.put_nowait(message.data)
-
-        def next_timeout() -> float:
-            if not found:
-                return timeout
-            return NEXT_REPLY_SECONDS if are_all is None else LATE_REPLY_SECONDS if are_all(found) else timeout / 2
-
-        subject, inbox, found = self.bus.subjects.request(call.component, call.name), self.bus.new_inbox(), list[R]()
-        subscription = await self.bus.subscribe(inbox, deliver)
-        try:
-            await self.bus.publish(subject, msgspec.json.encode(message), reply=inbox)
-            while True:
-                async with asyncio.timeout(next_timeout()):
-                    response = await responses.get()
-                if not response:
-                    raise NoResponders(call.component, call.name)
-                found.append(self.bus.read_reply(response, message, call.reply, service=call.component, call=call.name))
-        except TimeoutError:
-            if not found:
-                raise Unavailable(call.component, f"no answer to {call.name!r} within {timeout:g} s") from None
-        finally:
-            await self.bus.unsubscribe(subscription)
-        return found
+        """Send a request to all replicas of a component, and return their responses."""
+        return await call_replicas(self.bus, call, message, are_all=are_all, timeout=timeout)
 
     async def listen(self, subject: str, kind: type[R]) -> AsyncIterator[R]:
         """Yield the messages on a NATS subject as they are published."""
@@ -227,7 +191,7 @@ class Session:
         self.bus.on_reconnect(lambda: self.reporter.inform(f"reconnected to the bus; {outcome}"))
         was_connected = True
         while True:
-            await asyncio.sleep(NEXT_REPLY_SECONDS)
+            await asyncio.sleep(WATCH_SECONDS)
             if was_connected and not self.bus.connected:
                 self.reporter.warn("lost the connection to the bus (NATS): nothing is shown until it is restored")
             was_connected = self.bus.connected

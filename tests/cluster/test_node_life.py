@@ -45,7 +45,7 @@ def leave(cluster: LocalCluster, name: str) -> None:
     agent = cluster.process(f"agent/{NODE}")
     cluster.kill(f"agent/{NODE}")
     flags = agent.command[agent.command.index("services.agent") + 1 :]
-    command = (*agent.command[:2], "services.agent.programs.teardown", *flags, "--node", name)
+    command = (*agent.command[:3], "services.agent.programs.teardown", *flags, "--node", name)
     done = subprocess.run(
         ["nsenter", f"--net={netns_path(agent.namespace)}", *command], capture_output=True, text=True, check=False
     )

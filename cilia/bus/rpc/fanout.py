@@ -1,8 +1,8 @@
-"""Sends a request to many agents concurrently, so that hung agents cost one timeout in total."""
+"""Sends a request to many agents or replicas at once, so that hung ones share one timeout."""
 
 import asyncio
 import logging
-from collections.abc import Callable, Collection, Iterable
+from collections.abc import Callable, Collection, Iterable, Sequence
 from dataclasses import dataclass
 from typing import Final, Generic
 
@@ -22,6 +22,10 @@ from cilia.runtime.errors import Failure, NoResponders, Refused, Unavailable
 
 log = logging.getLogger(__name__)
 
+NEXT_REPLY_SECONDS: Final = 0.5
+"""Time to wait for the next replica's response when the number of replicas is unknown."""
+LATE_REPLY_SECONDS: Final = 0.02
+"""Time to wait for further responses after all expected replicas have responded."""
 OVERDUE_SECONDS: Final = 0.3
 """Timeout for an agent that missed a heartbeat. It is still queried, as it may know the cause."""
 
@@ -122,7 +126,7 @@ class NodeResponses(Generic[R]):
 async def query_nodes(bus: Bus, nodes: Iterable[NodeName], *, call: Call[Empty, R], timeout: float) -> NodeResponses[R]:
     """Return the nodes' summaries by name, and ask the agents that have no current summary.
 
-    All agents are asked if ipam is old or down, or if the caller may not read summaries.
+    All agents are asked if ipam is down, or if the caller may not read summaries.
     """
     names, found, overdue = set(nodes), dict[NodeName, R | Failure](), set[NodeName]()
     decode = msgspec.json.Decoder(call.reply).decode
@@ -150,3 +154,49 @@ async def query_nodes(bus: Bus, nodes: Iterable[NodeName], *, call: Call[Empty, 
         fanout.stream(names - overdue - found.keys(), timeout, found.__setitem__),
     )
     return NodeResponses({node: found[node] for node in sorted(names)}, summarized)
+
+
+async def call_replicas(
+    bus: Bus,
+    call: Call[Q, R],
+    message: Q,
+    *,
+    are_all: Callable[[Sequence[R]], bool] | None = None,
+    timeout: float,
+) -> list[R]:
+    """Send a request to all replicas of a component, and return their responses.
+
+    Args:
+        are_all: Returns True if no response is missing. Without it, the call ends when no
+            further response has arrived for :data:`NEXT_REPLY_SECONDS`.
+
+    Raises:
+        Refused: A replica refuses the request.
+        Unavailable: No replica responds.
+    """
+    responses: asyncio.Queue[bytes] = asyncio.Queue()
+
+    async def deliver(message: Msg) -> None:
+        responses.put_nowait(message.data)
+
+    def next_timeout() -> float:
+        if not found:
+            return timeout
+        return NEXT_REPLY_SECONDS if are_all is None else LATE_REPLY_SECONDS if are_all(found) else timeout / 2
+
+    subject, inbox, found = bus.subjects.request(call.component, call.name), bus.new_inbox(), list[R]()
+    subscription = await bus.subscribe(inbox, deliver)
+    try:
+        await bus.publish(subject, msgspec.json.encode(message), reply=inbox)
+        while True:
+            async with asyncio.timeout(next_timeout()):
+                response = await responses.get()
+            if not response:
+                raise NoResponders(call.component, call.name)
+            found.append(bus.read_reply(response, message, call.reply, service=call.component, call=call.name))
+    except TimeoutError:
+        if not found:
+            raise Unavailable(call.component, f"no answer to {call.name!r} within {timeout:g} s") from None
+    finally:
+        await bus.unsubscribe(subscription)
+    return found

@@ -43,11 +43,10 @@ def _connect_seconds() -> float:
         raise BadInput("$CILIA_NATS_CONNECT_SECONDS", str(error)) from None
 
 
-def _with_tls_files(arguments: argparse.Namespace, config: BusConfig) -> BusConfig:
-    """Add the TLS files that ``CILIA_NATS_CA_FILE`` and its siblings name."""
+def read_tls_files(arguments: argparse.Namespace) -> dict[str, str]:
+    """Return the TLS files that ``CILIA_NATS_CA_FILE`` and its siblings name, by their setting."""
     names = ("ca_file", "certificate_file", "key_file")
-    files = {name: from_environment(arguments, f"CILIA_NATS_{name.upper()}") or "" for name in names}
-    return msgspec.structs.replace(config, **files)
+    return {name: from_environment(arguments, f"CILIA_NATS_{name.upper()}") or "" for name in names}
 
 
 @asynccontextmanager
@@ -77,7 +76,7 @@ async def open_session(arguments: argparse.Namespace) -> AsyncIterator[Session]:
         tls = Path(credentials) if credentials else None
         config = BusConfig(urls=urls, servers_file=servers_file, tls=tls, connect_seconds=timeout)
         if config.tls is None:
-            config = _with_tls_files(arguments, config)
+            config = msgspec.structs.replace(config, **read_tls_files(arguments))
         principal = identify(config.credentials)
         with hint_if_slow(f"connecting to {', '.join(urls)}"):
             bus = await stack.enter_async_context(connect_bus(config, cluster=cluster, name=str(principal)))

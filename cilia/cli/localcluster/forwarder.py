@@ -36,7 +36,7 @@ def forward_bus(cluster: LocalClusterAddress) -> str:
     with socket.create_server((LOOPBACK, 0)) as listening, inside(cluster.hub_path):
         url = f"nats://{LOOPBACK}:{listening.getsockname()[1]}"
         pid = subprocess.Popen(
-            (sys.executable, "-m", __name__, *cluster.nats.removeprefix("nats://").split(":")),
+            (sys.executable, "-P", "-m", __name__, *cluster.nats.removeprefix("nats://").split(":")),
             stdin=listening.fileno(),
             stdout=subprocess.DEVNULL,
             stderr=subprocess.DEVNULL,

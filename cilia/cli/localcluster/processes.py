@@ -158,8 +158,8 @@ def start(
     if name.startswith("agent/"):
         environment = wireguard_environment() | environment
     with log.open("ab") as output:
-        if forks and fork_module and command[:2] == (sys.executable, "-m"):
-            pid, wait = fork_module(command[2:], environment, netns_path(namespace), output.fileno())
+        if forks and fork_module and command[:3] == (sys.executable, "-P", "-m"):
+            pid, wait = fork_module(command[3:], environment, netns_path(namespace), output.fileno())
             _waiters[pid] = wait
             return StartedProcess(command, namespace, pid, start_time(pid) or 0)
         process = subprocess.Popen(
@@ -253,7 +253,7 @@ def _etcd_command(layout: Layout, pki: PkiDirectory | None) -> tuple[str, ...]:
 
 
 def _service(layout: Layout, service: str, replica: str, port: int, settings: Mapping[str, str]) -> tuple[str, ...]:
-    command = [sys.executable, "-m", f"services.{service}", "--cluster", layout.name, "--replica", replica]
+    command = [sys.executable, "-P", "-m", f"services.{service}", "--cluster", layout.name, "--replica", replica]
     command += ["--nats-urls", layout.nats, "--etcd-endpoints", layout.etcd]
     command += ["--etcd-max-txn-ops", str(MAX_TXN_OPS), "--etcd-max-request-bytes", str(MAX_REQUEST_BYTES)]
     command += [HEALTH_FLAG, f"{layout.hub_address}:{port}"]
@@ -264,7 +264,7 @@ def _service(layout: Layout, service: str, replica: str, port: int, settings: Ma
 
 
 def _hubble_command(layout: Layout, settings: Mapping[str, str]) -> tuple[str, ...]:
-    command = [sys.executable, "-m", "services.hubble", "--cluster", layout.name, "--replica", "hubble-1"]
+    command = [sys.executable, "-P", "-m", "services.hubble", "--cluster", layout.name, "--replica", "hubble-1"]
     command += ["--nats-urls", layout.nats, HEALTH_FLAG, f"{layout.hub_address}:{HUBBLE_METRICS_PORT}"]
     command += ["--api-listen", layout.hubble_api]
     command += ["--web-token-file", str(token_file(layout.name))]
@@ -272,7 +272,7 @@ def _hubble_command(layout: Layout, settings: Mapping[str, str]) -> tuple[str, .
 
 
 def _agent_command(layout: Layout, node: UnderlayNode, settings: Mapping[str, str]) -> tuple[str, ...]:
-    command = [sys.executable, "-m", "services.agent", "--cluster", layout.name, "--node", node.name]
+    command = [sys.executable, "-P", "-m", "services.agent", "--cluster", layout.name, "--node", node.name]
     command += ["--ipv4", node.ipv4, "--ipv6", node.ipv6, "--nats-urls", layout.nats]
     command += ["--socket", str(layout.agent_socket(node.name))]
     command += ["--state-directory", str(layout.node_state(node.name))]
@@ -285,4 +285,4 @@ def _agent_command(layout: Layout, node: UnderlayNode, settings: Mapping[str, st
 
 def web_server(name: str, port: int) -> tuple[str, ...]:
     """Return the command of a pod's small HTTP server."""
-    return (sys.executable, "-m", "cilia.cli.localcluster.http_server", name, str(port))
+    return (sys.executable, "-P", "-m", "cilia.cli.localcluster.http_server", name, str(port))

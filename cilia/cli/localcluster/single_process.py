@@ -20,7 +20,7 @@ def merge_components(layout: Layout, commands: Commands, replicas: int) -> Comma
     merged: Commands = {}
     for replica in range(1, replicas + 1):
         names = [name for name in MERGED_COMPONENTS if f"service/{name}-{replica}" in rest]
-        command = [sys.executable, "-m", "services.control_plane", "--components", ",".join(names)]
+        command = [sys.executable, "-P", "-m", "services.control_plane", "--components", ",".join(names)]
         command += [HEALTH_FLAG, f"{layout.hub_address}:{FIRST_HEALTH_PORT + replica - 1}"]
         for name in names:
             _, (_python, _option, _module, *words) = rest.pop(f"service/{name}-{replica}")

@@ -2,13 +2,14 @@
 
 from collections.abc import Iterator
 
-from cilia.client.formatting import count, format_age, join_few
+from cilia.client.formatting import count, format_age
 from cilia.client.status.report import Check, Level
 from cilia.client.status.responses import StatusResponses
 from cilia.contracts.agent import AgentState, AgentStatus, LoopName, LoopStatus
 from cilia.contracts.ids import NodeName
 from cilia.contracts.tables import Staleness
 from cilia.runtime.errors import Failure, Refused
+from cilia.runtime.text.lists import join_few
 
 
 def check_agents(survey: StatusResponses, now_ns: int) -> Iterator[Check]:

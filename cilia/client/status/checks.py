@@ -4,11 +4,12 @@ import shlex
 from collections.abc import Iterable, Iterator, Sequence
 from typing import Final
 
-from cilia.client.formatting import count, format_bytes, join_few
+from cilia.client.formatting import count, format_bytes
 from cilia.client.status.report import Check, Level
 from cilia.client.status.responses import StatusResponses
 from cilia.contracts.inspection import Condition, PolicySummary
 from cilia.contracts.replicas import KvstoreMember, ReplicaStatus
+from cilia.runtime.text.lists import join_few
 
 NEARLY_FULL: Final = 0.8
 OUTAGE_EFFECTS: Final = {

@@ -7,11 +7,12 @@ from collections import Counter, defaultdict
 from collections.abc import Iterator, Sequence
 from typing import Final, NamedTuple
 
-from cilia.client.formatting import count, join_few
+from cilia.client.formatting import count
 from cilia.client.status.report import Check, Level
 from cilia.contracts.agent import AgentStatus
 from cilia.contracts.ids import NodeName
 from cilia.contracts.node_health import WHOLE_ROW, PeerHealth, Reachability
+from cilia.runtime.text.lists import join_few
 
 _STATE_SYMBOLS: Final = {Reachability.PENDING: "?", Reachability.IMPAIRED: "SOME", Reachability.UNREACHABLE: "NONE"}
 

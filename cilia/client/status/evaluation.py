@@ -7,7 +7,7 @@ from typing import Final
 from msgspec.structs import replace
 
 from cilia.client.encryption import describe_plan, format_step, list_stragglers
-from cilia.client.formatting import count, join_few
+from cilia.client.formatting import count
 from cilia.client.status.agents import check_agents
 from cilia.client.status.checks import check_control_plane
 from cilia.client.status.connectivity import check_connectivity
@@ -18,6 +18,7 @@ from cilia.contracts.agent import AgentStatus
 from cilia.contracts.encryption import EncryptionStatus, NodeEncryption, Phase, Step
 from cilia.contracts.inspection import PolicySummary
 from cilia.contracts.tables import Node
+from cilia.runtime.text.lists import join_few
 
 PART: Final = "encryption"
 STUCK_NS: Final = 120 * 10**9

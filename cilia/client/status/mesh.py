@@ -8,7 +8,7 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from cilia.client.formatting import count, format_age, format_time, join_few
+from cilia.client.formatting import count, format_age, format_time
 from cilia.client.mesh import remotes_of
 from cilia.client.status.checks import check_service
 from cilia.client.status.report import Check, Level
@@ -16,6 +16,7 @@ from cilia.client.status.responses import StatusResponses
 from cilia.contracts.agent import AgentStatus, LoopName
 from cilia.contracts.mesh import Reach
 from cilia.contracts.mesh_service import MeshReport, RemoteReport
+from cilia.runtime.text.lists import join_few
 
 EXPIRY_WARNING_NS: Final = 30 * 86_400 * 10**9
 

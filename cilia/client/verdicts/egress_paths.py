@@ -7,7 +7,6 @@ from ipaddress import ip_network
 from msgspec.structs import replace
 
 from cilia.client.egress import read_egress_policies
-from cilia.client.formatting import join_few
 from cilia.client.service_names import as_address
 from cilia.client.session import Session
 from cilia.contracts.agent import LocalEndpoint
@@ -26,6 +25,7 @@ from cilia.contracts.ids import NodeName
 from cilia.contracts.tables import PREFIXES
 from cilia.model.egress.matching import Selection, match, rank_groups, select
 from cilia.runtime.errors import NoResponders, Refused, Unavailable
+from cilia.runtime.text.lists import join_few
 
 NO_GATEWAY = "no-egress-gateway"
 NAT_PROTOCOLS = ("TCP", "UDP", "ICMP", "ICMPV6")

@@ -3,7 +3,6 @@
 from collections.abc import Iterable
 from ipaddress import ip_network
 
-from cilia.client.formatting import join_few
 from cilia.client.session import LOOKUP_SECONDS, Session
 from cilia.contracts.agent import AGENT_ENDPOINT_LIST
 from cilia.contracts.encryption import IPAM_ENCRYPTION_STATUS, Phase, Progress
@@ -16,6 +15,7 @@ from cilia.contracts.secrets import POLICY_SECRET_LIST, ListSecrets
 from cilia.contracts.tables import Endpoint
 from cilia.model.policy.engine.options import Options
 from cilia.runtime.errors import Failure
+from cilia.runtime.text.lists import join_few
 
 
 async def is_unencrypted(session: Session) -> bool:

@@ -1,4 +1,4 @@
-"""The syntax of a list in a flag or an environment variable.
+"""Lists as text: their syntax in a flag or an environment variable, and a short form for messages.
 
 A list is either separated by commas, or a JSON array of strings, which can hold any text. Only
 ``["`` starts an array, because IPv6 addresses and regular expressions also start with a bracket.
@@ -6,11 +6,13 @@ A list is either separated by commas, or a JSON array of strings, which can hold
 
 import json
 import re
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 from typing import Final
 
 import msgspec
 
+MAX_NAMES: Final = 3
+"""Number of names that a message shows. Further names are only counted."""
 _ARRAY_RE: Final = re.compile(r'\s*\[\s*("|\]\s*$)')
 _ITEM_RE: Final = re.compile(r"(?:\\.|\{[^{}]*\}|\[[^\[\]]*\]|\([^()]*\)|[^,])+")
 
@@ -37,3 +39,9 @@ def format_list(items: Sequence[str]) -> str:
     text = ",".join(items)
     is_exact = not _ARRAY_RE.match(text) and split_at_commas(text) == list(items)
     return text if is_exact else json.dumps(items, ensure_ascii=False)
+
+
+def join_few(names: Iterable[str], shown: int = MAX_NAMES) -> str:
+    """Return the first few names, and the number of the others."""
+    listed = [*names]
+    return ", ".join(listed[:shown]) + (f" and {len(listed) - shown} more" if len(listed) > shown else "")

@@ -9,13 +9,13 @@ from collections.abc import Collection, Iterable
 from typing import Final
 
 from cilia.bus import Bus
-from cilia.client.formatting import join_few
-from cilia.client.session import Session
+from cilia.bus.rpc.fanout import call_replicas
 from cilia.contracts.kinds import edition_of, kind_of
 from cilia.contracts.messages import Empty, Problem, ProblemCode
 from cilia.contracts.principals import ELECTED, Role
 from cilia.contracts.replicas import REPLICA_STATUS
 from cilia.runtime.errors import NoResponders, Refused, Unavailable
+from cilia.runtime.text.lists import join_few
 from cilia.store.replica.barrier import Barrier
 
 RESPONSE_SECONDS: Final = 3.0
@@ -35,7 +35,7 @@ async def require_known_kinds(bus: Bus, barrier: Barrier, stored: Collection[str
     kind = max(sorted(kinds), key=edition_of)
     if any(edition_of(key) >= edition_of(kind) for key in stored):
         return
-    found = await asyncio.gather(*(_find_older(Session(bus, ""), role, edition_of(kind)) for role in ELECTED))
+    found = await asyncio.gather(*(_find_older(bus, role, edition_of(kind)) for role in ELECTED))
     if older := [name for names in found for name in names]:
         text = (
             f"all replicas and agents must know the kind {kind}, but these have not confirmed it: {join_few(older)}; "
@@ -45,10 +45,10 @@ async def require_known_kinds(bus: Bus, barrier: Barrier, stored: Collection[str
         raise Refused(Problem(ProblemCode.CONFLICT, text, "kind", kind))
 
 
-async def _find_older(session: Session, role: Role, edition: int) -> list[str]:
+async def _find_older(bus: Bus, role: Role, edition: int) -> list[str]:
     try:  # a rollout can have more replicas than expected, so always wait for late responses
-        replicas = await session.call_replicas(
-            REPLICA_STATUS.of(role), Empty(), timeout=RESPONSE_SECONDS, are_all=lambda _: False
+        replicas = await call_replicas(
+            bus, REPLICA_STATUS.of(role), Empty(), timeout=RESPONSE_SECONDS, are_all=lambda _: False
         )
     except NoResponders:
         return [] if role in _OPTIONAL_ROLES else [f"{role} (not running)"]

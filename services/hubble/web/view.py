@@ -10,7 +10,6 @@ from typing import Final
 
 from msgspec import json
 
-from cilia.client.formatting import join_few
 from cilia.contracts.flow_events import Flow, FlowKind
 from cilia.contracts.ids import NodeName
 from cilia.flows.relay.notifications import (
@@ -24,6 +23,7 @@ from cilia.flows.relay.notifications import (
     NodeState,
 )
 from cilia.flows.traffic import Pair, TrafficCounter
+from cilia.runtime.text.lists import join_few
 from services.hubble.web.links import MAX_LINKS, ServiceMapLinks
 from services.hubble.web.messages import Update, Volume
 from services.hubble.web.rows import row_of

@@ -36,7 +36,7 @@ def diff_command(cluster: str, nats: BusConfig) -> tuple[str, ...]:
     files["SERVERS_FILE"] = str(nats.servers_file or "")
     given = [f"CILIA_NATS_{name}={path}" for name, path in files.items() if path]
     variables = ("env", *given) if given else ()
-    return (*variables, sys.executable, "-m", "cilia.cli.commands.cli", *diff, *bus)
+    return (*variables, sys.executable, "-P", "-m", "cilia.cli.commands.cli", *diff, *bus)
 
 
 async def evaluate_policies(command: Sequence[str], text: bytes) -> Trial:

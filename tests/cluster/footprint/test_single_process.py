@@ -61,7 +61,7 @@ def start_separately(cluster):
     for name in MERGED_COMPONENTS:
         own = [(flag, value) for flag, value in pairwise(merged.command) if flag.startswith(f"--{name}.")]
         flags = (word for flag, value in own for word in (flag.replace(f"{name}.", ""), value))
-        command = (*merged.command[:2], f"services.{name}", *flags)
+        command = (*merged.command[:3], f"services.{name}", *flags)
         started[name] = processes.start(cluster.layout, name, merged.namespace, command)
     wait_until_healthy(cluster.layout, started, timeout_seconds=STARTUP_SECONDS)
     return started.values()

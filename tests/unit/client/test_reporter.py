@@ -6,7 +6,7 @@ from unittest.mock import AsyncMock, MagicMock, Mock
 
 from cilia.cli.commands.output import TerminalReporter
 from cilia.client.reporter import Reporter
-from cilia.client.session import NEXT_REPLY_SECONDS, Session
+from cilia.client.session import WATCH_SECONDS, Session
 from cilia.contracts.messages import Empty
 from tests.fakes.clock import end, in_fake_time
 
@@ -17,7 +17,7 @@ RESTORED = "reconnected to the bus; events during the outage were not shown"
 async def lose_and_restore_bus(reporter: Reporter | None) -> None:
     bus = Mock(connected=False)
     watching = asyncio.create_task(Session(bus, "test", reporter=reporter).watch_bus())
-    await asyncio.sleep(4 * NEXT_REPLY_SECONDS)
+    await asyncio.sleep(4 * WATCH_SECONDS)
     bus.on_reconnect.call_args.args[0]()
     await end(watching)
 

@@ -14,7 +14,6 @@ from cilia.cli.commands.connectivity.services import NODE_LABEL, create_services
 from cilia.cli.commands.connectivity.steps import STEPS, Step
 from cilia.cli.commands.output import inform
 from cilia.cli.commands.policy.changes import await_realised, keys_of
-from cilia.client.formatting import join_few
 from cilia.client.session import Session
 from cilia.contracts import probes
 from cilia.contracts.explanations import POLICY_EXPLAIN, Explained, ExplainFlow, PeerSelector
@@ -28,6 +27,7 @@ from cilia.contracts.tables import POLICIES, Node
 from cilia.flows.relay.live import in_background
 from cilia.runtime.concurrency.notify import Broadcast, finishes_within
 from cilia.runtime.errors import Failure, Refused, Unavailable
+from cilia.runtime.text.lists import join_few
 
 T = TypeVar("T")
 

@@ -21,13 +21,14 @@ from cilia.cli.commands.connectivity.steps import STEPS, Step
 from cilia.cli.commands.output import hint_if_slow, inform, say
 from cilia.cli.commands.session import with_session
 from cilia.client.explanations import describe_explanation
-from cilia.client.formatting import count, join_few
+from cilia.client.formatting import count
 from cilia.client.session import Session
 from cilia.contracts.ids import NodeName
 from cilia.contracts.probes import DNS_PORT, HTTP_PORT, ProbeProtocol
 from cilia.contracts.tables import Node
 from cilia.kernel.reach.applications import name_for
 from cilia.runtime.errors import Failure
+from cilia.runtime.text.lists import join_few
 
 MAX_FAILURES_SHOWN: Final = 10
 """Maximum number of failures printed per step. One broken link fails dozens of paths."""

@@ -1,15 +1,18 @@
 """``cilia docker``: the Docker network driver (docs/getting-started/docker.md)."""
 
 import argparse
+import os
 import socket
+import sys
 from pathlib import Path
-from typing import Final
+from typing import Final, NoReturn
 
 from msgspec.structs import asdict, astuple
 
 from cilia.cli.commands.arguments import Parsers, add_group, add_output, command
-from cilia.cli.commands.output import disable_slow_hints, inform
-from cilia.cli.commands.session import from_environment, with_session
+from cilia.cli.commands.kubernetes.choice import cluster_named, is_kubernetes
+from cilia.cli.commands.output import inform
+from cilia.cli.commands.session import from_environment, read_tls_files, with_session
 from cilia.cli.localcluster.discovery import require_root
 from cilia.client.session import Session
 from cilia.contracts.docker import AGENT_DOCKER_STATE, PublishedPort
@@ -21,6 +24,8 @@ from cilia.runtime.errors import BadInput, Failure
 from cilia.runtime.net.identify import identify
 
 AGENT_SECONDS: Final = 3.0
+CONNECT_SECONDS: Final = 86_400.0
+"""Time for which the driver waits for the bus, because it may start first."""
 
 
 def add_parser(commands: Parsers) -> None:
@@ -50,7 +55,6 @@ def add_parser(commands: Parsers) -> None:
         help="publish ports to remote clients even if the Docker host is itself the Cilia node; "
         "those clients then bypass ingress policy",
     )
-    parser.set_defaults(connect_seconds=86_400.0)  # it may start before the bus
 
 
 def _parse_nodes(text: str) -> list[NodeName]:
@@ -60,10 +64,12 @@ def _parse_nodes(text: str) -> list[NodeName]:
     return [NodeName(name) for name in text.split(",")]
 
 
-def run(arguments: argparse.Namespace) -> int:
-    """Serve until the process is stopped."""
+def run(arguments: argparse.Namespace) -> NoReturn:
+    """Replace this process with the driver, which serves until it is stopped."""
     if not arguments.nats:
         raise BadInput("docker serve", "specify the URL of the NATS server with --nats or $CILIA_NATS_URLS")
+    if is_kubernetes(arguments):
+        raise BadInput("docker serve", "specify the name of the cluster with --cluster, and credentials with --tls")
     if credentials := arguments.tls or from_environment(arguments, "CILIA_TLS"):
         holder = identify(Path(credentials))
         if holder.role is Role.DOCKER and holder.name and set(arguments.nodes) != {holder.name}:
@@ -72,17 +78,17 @@ def run(arguments: argparse.Namespace) -> int:
             )
             raise BadInput(f"--nodes {','.join(arguments.nodes)}", reason)
     require_root("the Docker network driver")
-    return with_session(_serve)(arguments)
-
-
-async def _serve(arguments: argparse.Namespace, session: Session) -> None:
-    from services.docker.server import serve  # needs the full package
-
-    disable_slow_hints()
-    await serve(session, arguments.nodes, arguments.socket, unfiltered_ports=arguments.unfiltered_ports)
-
-
-# ``cilia docker ports``: lists published ports, which Docker shows only for its own drivers.
+    options = {
+        "cluster": cluster_named(arguments) or "local",
+        "nodes": ",".join(arguments.nodes),
+        "socket": arguments.socket,
+        "unfiltered-ports": int(arguments.unfiltered_ports),
+        "nats-connect-seconds": CONNECT_SECONDS,
+    }
+    files = {"tls": credentials} if credentials else read_tls_files(arguments)
+    options |= {f"nats-{name.replace('_', '-')}": path for name, path in files.items() if path}
+    program = (sys.executable, "-P", "-m", "services.docker", *(f"--{name}={each}" for name, each in options.items()))
+    os.execve(sys.executable, program, os.environ | {"CILIA_NATS_URLS": arguments.nats})
 
 
 class PortView(PublishedPort, frozen=True):
@@ -100,7 +106,10 @@ def add_ports(group: Parsers) -> None:
 
 
 async def list_ports(arguments: argparse.Namespace, session: Session) -> int:
-    """Print the ports that the drivers have reported. Return 1 if an agent did not respond."""
+    """Print the ports that the drivers have reported. Return 1 if an agent did not respond.
+
+    Docker shows published ports only for its own drivers.
+    """
     nodes = list(await session.agents())
     reports = await session.call_nodes(nodes, AGENT_DOCKER_STATE, Empty(), AGENT_SECONDS)
     views: list[PortView] = []

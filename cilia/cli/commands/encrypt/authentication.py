@@ -8,11 +8,11 @@ from typing import Final
 
 from cilia.cli.commands.output import warn
 from cilia.cli.commands.session import try_lookup
-from cilia.client.formatting import join_few
 from cilia.client.session import Session
 from cilia.contracts.tables import POLICIES, PolicyObject, policy_name
 from cilia.model.policy.stored.recovery import load_policy
 from cilia.runtime.errors import Failure, Unavailable
+from cilia.runtime.text.lists import join_few
 
 _DISABLE_WARNING: Final = "without encryption, their rules with authentication allow no traffic between nodes"
 _MAX_NAMES: Final = 20

@@ -7,10 +7,10 @@ from cilia.cli.commands.encrypt.leader import fetch_status, wait_for_plan
 from cilia.cli.commands.output import say, warn
 from cilia.cli.commands.session import with_session
 from cilia.client.encryption import describe_plan
-from cilia.client.formatting import join_few
 from cilia.client.session import Session
 from cilia.contracts.encryption import IPAM_ENCRYPTION_CHANGE, ChangeEncryption, Phase, Plan
 from cilia.runtime.errors import Refused
+from cilia.runtime.text.lists import join_few
 
 
 def add_subcommands(subcommands: Parsers) -> None:

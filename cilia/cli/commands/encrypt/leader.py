@@ -9,12 +9,12 @@ from typing import Final
 
 from cilia.cli.commands.output import disable_slow_hints, hint_if_slow, inform
 from cilia.client.encryption import describe_plan, list_stragglers, poll_status
-from cilia.client.formatting import MAX_NAMES
 from cilia.client.session import Session
 from cilia.contracts.encryption import EncryptionStatus, Phase, Plan, Step, Straggler
 from cilia.contracts.messages import Empty
 from cilia.contracts.replicas import REPLICA_STATUS
 from cilia.runtime.errors import Failure, NoResponders, Unavailable
+from cilia.runtime.text.lists import MAX_NAMES
 
 POLL_SECONDS: Final = 0.1
 ELECTION_SECONDS: Final = 6.0

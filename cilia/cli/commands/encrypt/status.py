@@ -12,13 +12,14 @@ from cilia.cli.commands.encrypt.leader import fetch_status
 from cilia.cli.commands.output import Output, inform, say, warn
 from cilia.cli.commands.session import with_session
 from cilia.client.encryption import REPLY_SECONDS, describe_plan, format_step
-from cilia.client.formatting import format_age, format_volume, join_few
+from cilia.client.formatting import format_age, format_volume
 from cilia.client.session import Session
 from cilia.contracts.agent import AGENT_STATUS
 from cilia.contracts.encryption import EncryptionStatus, NodeEncryption, Phase
 from cilia.contracts.ids import NodeName
 from cilia.contracts.messages import Empty
 from cilia.runtime.errors import Failure, Unknown
+from cilia.runtime.text.lists import join_few
 
 MAX_ROWS: Final = 30
 """Nodes that the default table shows. The other agents are not asked."""

@@ -15,7 +15,6 @@ from cilia.cli.commands.arguments import Parsers, add_names, add_output, add_sco
 from cilia.cli.commands.clusters import Clusters, add_clusters
 from cilia.cli.commands.output import Output, say, warn
 from cilia.cli.commands.session import try_lookup, with_session
-from cilia.client.formatting import join_few
 from cilia.client.session import LOOKUP_SECONDS, Session
 from cilia.contracts.agent import AGENT_ENDPOINT_GET, AGENT_ENDPOINT_LIST, EndpointState, LocalEndpoint, LocalEndpoints
 from cilia.contracts.ids import Identity
@@ -25,6 +24,7 @@ from cilia.contracts.mesh import cluster_of, endpoint_name
 from cilia.contracts.messages import Empty
 from cilia.contracts.tables import IDENTITIES, Endpoint
 from cilia.runtime.errors import Failure
+from cilia.runtime.text.lists import join_few
 
 UNKNOWN: Final = "unknown"
 REMOTE_STATE: Final = "remote"

@@ -10,9 +10,10 @@ from cilia.cli.commands.arguments import Parsers, add_group, add_output, command
 from cilia.cli.commands.kubernetes.choice import KUBERNETES, cluster_named
 from cilia.cli.commands.output import hint_if_slow, inform, warn
 from cilia.cli.localcluster.discovery import DamagedStateFile, NoSuchCluster, cluster_names, find_cluster, require_root
-from cilia.client.formatting import count, join_few
+from cilia.client.formatting import count
 from cilia.contracts.names import suggest
 from cilia.runtime.errors import BadInput
+from cilia.runtime.text.lists import join_few
 
 PROCESS_HELP = "process name, such as agent/node1 or node1, service/policy-1 or policy, nats, etcd, proxy/node1, dns"
 

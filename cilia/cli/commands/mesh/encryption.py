@@ -2,9 +2,9 @@
 
 from collections.abc import Iterator, Mapping
 
-from cilia.client.formatting import join_few
 from cilia.client.status.report import Check, Level
 from cilia.contracts.encryption import EncryptionStatus, Phase
+from cilia.runtime.text.lists import join_few
 
 
 def is_enabled(status: EncryptionStatus | None) -> bool | None:

@@ -97,7 +97,7 @@ def _pods_of(arguments: argparse.Namespace) -> CleanupPods:
 
 
 def _clean_host(request: CleanupRequest) -> list[CleanupItem]:
-    program = [sys.executable, "-m", CLEANUP_PROGRAM, msgspec.json.encode(request).decode()]
+    program = [sys.executable, "-P", "-m", CLEANUP_PROGRAM, msgspec.json.encode(request).decode()]
     done = subprocess.run(program, stdin=subprocess.DEVNULL, capture_output=True, text=True, check=False)
     if done.returncode:
         raise Failure(done.stderr.strip() or f"the cleanup ended with code {done.returncode}")

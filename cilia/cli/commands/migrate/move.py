@@ -21,7 +21,6 @@ from cilia.cli.commands.migrate.cluster import list_objects
 from cilia.cli.commands.migrate.nodes import CleanupPods, clean_nodes
 from cilia.cli.commands.migrate.status import read_mixed_cluster
 from cilia.cli.commands.output import inform, warn
-from cilia.client.formatting import join_few
 from cilia.contracts.migration import NETWORK_LABEL, CleanupRequest, NodeNetwork, Outcome
 from cilia.manifests.documents import Field
 from cilia.migration.fields import child, text_at
@@ -35,6 +34,7 @@ from cilia.migration.progress import (
     preparation_step,
 )
 from cilia.runtime.errors import BadInput, Failure
+from cilia.runtime.text.lists import join_few
 
 L2_LEASE_PREFIX: Final = "cilium-l2announce-"
 L2_FAILOVER_SECONDS: Final = 20.0

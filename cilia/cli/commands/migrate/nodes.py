@@ -15,11 +15,12 @@ from msgspec.structs import replace
 from cilia.cli.commands.kubernetes.programs import ProgramFailed, Programs
 from cilia.cli.commands.migrate.cluster import AGENT_SELECTOR, list_objects
 from cilia.cli.commands.output import inform
-from cilia.client.formatting import count, join_few
+from cilia.client.formatting import count
 from cilia.contracts.migration import CleanupItem, CleanupRequest, Outcome
 from cilia.manifests.documents import Field
 from cilia.migration.fields import list_at, text_at
 from cilia.runtime.errors import BadInput, Failure
+from cilia.runtime.text.lists import join_few
 
 CLEANUP_PROGRAM: Final = "services.agent.programs.cilium_cleanup"
 NAMESPACE: Final = "kube-system"
@@ -121,7 +122,7 @@ def _pod_spec(how: CleanupPods, request: CleanupRequest) -> dict[str, object]:
     container = {
         "name": "cleanup",
         "image": how.image,
-        "command": ["python3", "-m", CLEANUP_PROGRAM, msgspec.json.encode(inside).decode()],
+        "command": ["python3", "-P", "-m", CLEANUP_PROGRAM, msgspec.json.encode(inside).decode()],
         "securityContext": {"privileged": True, "runAsUser": 0, "readOnlyRootFilesystem": True},
         "volumeMounts": [{"name": name, "mountPath": path} for name, (_, path, _) in mounts.items()],
     }

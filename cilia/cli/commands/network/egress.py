@@ -6,10 +6,10 @@ from cilia.cli.commands.arguments import Parsers, add_group, add_names, add_outp
 from cilia.cli.commands.output import inform
 from cilia.cli.commands.session import with_session
 from cilia.client.egress import FEATURE_OFF, EgressGatewayView, read_egress_policies, view_gateways
-from cilia.client.formatting import join_few
 from cilia.client.session import READ_SECONDS, Session
 from cilia.contracts.egress import AGENT_EGRESS, AskEgress, EgressStatus
 from cilia.runtime.errors import Unknown
+from cilia.runtime.text.lists import join_few
 
 
 def add_parser(commands: Parsers) -> None:

@@ -67,7 +67,7 @@ def check(arguments: argparse.Namespace) -> int:
     given = {"config": config, "nats-urls": arguments.nats, "nats-tls": arguments.tls, "cluster": arguments.cluster}
     flags = [f"--{name}={value}" for name, value in given.items() if value]
     with hint_if_slow("checking this host"):
-        program = [sys.executable, "-m", _CHECKS_MODULE, ",".join(arguments.networks), *flags]
+        program = [sys.executable, "-P", "-m", _CHECKS_MODULE, ",".join(arguments.networks), *flags]
         done = subprocess.run(program, stdin=subprocess.DEVNULL, stdout=subprocess.PIPE, check=False)
         if done.returncode:
             return max(done.returncode, 1)

@@ -6,7 +6,7 @@ from typing import TypeVar
 
 from cilia.cli.commands.output import inform, warn
 from cilia.cli.commands.session import try_lookup
-from cilia.client.formatting import format_time, join_few
+from cilia.client.formatting import format_time
 from cilia.client.session import Session
 from cilia.contracts.ids import NodeName
 from cilia.contracts.names import is_label
@@ -16,6 +16,7 @@ from cilia.flows.relay.live import in_background
 from cilia.flows.relay.notifications import Caveat, HistoryLimit, LiveStart, Loss, NodeChange, NodeState, Notification
 from cilia.flows.relay.query import FlowQuery
 from cilia.runtime.errors import Unavailable, Unknown
+from cilia.runtime.text.lists import join_few
 
 T = TypeVar("T")
 

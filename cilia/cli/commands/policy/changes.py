@@ -14,7 +14,7 @@ from cilia.cli.commands.policy.files import join_documents
 from cilia.cli.commands.policy.host_check import add_host_options, check_hosts
 from cilia.cli.commands.session import try_lookup
 from cilia.client.data import dump_yaml
-from cilia.client.formatting import count, format_time, join_few
+from cilia.client.formatting import count, format_time
 from cilia.client.session import Session
 from cilia.contracts import policies
 from cilia.contracts.ids import NodeName, Revision
@@ -28,6 +28,7 @@ from cilia.manifests.documents import describe_enforced_part
 from cilia.model.policy.stored.recovery import decode_document
 from cilia.runtime.diagnostics.metrics import percentile
 from cilia.runtime.errors import Unavailable
+from cilia.runtime.text.lists import join_few
 
 SHOWN_NODES = 5
 MAX_IDLE_WARNINGS = 10

@@ -24,7 +24,7 @@ from cilia.cli.commands.policy.egress_changes import (
 from cilia.cli.commands.policy.files import add_file_options, read_files
 from cilia.cli.commands.policy.names import find_named
 from cilia.cli.commands.policy.recorded import RecordedInput, add_flow_options, with_recorded
-from cilia.client.formatting import count, format_time, join_few
+from cilia.client.formatting import count, format_time
 from cilia.contracts.egress import EgressPolicy
 from cilia.contracts.tables import policy_name
 from cilia.model.policy.observed.comparison import SOME_NODES, FlowChange, PolicyDiff
@@ -34,6 +34,7 @@ from cilia.model.policy.observed.flows import with_names
 from cilia.model.policy.observed.gateways import THROUGH_GATEWAY
 from cilia.model.policy.observed.usage import RuleUse, count_rule_usage
 from cilia.runtime.errors import BadInput, Unknown
+from cilia.runtime.text.lists import join_few
 
 
 class FailOn(StrEnum):

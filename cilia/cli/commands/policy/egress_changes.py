@@ -7,7 +7,7 @@ from cilia.cli.commands.grammar import OBJECT_KINDS
 from cilia.cli.commands.observe.record import fetch_flows, find_pods_of
 from cilia.cli.commands.output import Output, warn
 from cilia.client.egress import FEATURE_OFF, read_egress_policies
-from cilia.client.formatting import count, join_few
+from cilia.client.formatting import count
 from cilia.client.session import Session
 from cilia.contracts.egress import EGRESS_NODES, EgressPolicy, EgressPolicySpec
 from cilia.contracts.flows import RECORDER_FLOWS, ListFlows, RecordedFlow
@@ -20,6 +20,7 @@ from cilia.model.policy.language.parse import ParsedPolicy
 from cilia.model.policy.observed.egress import EgressState, Pod, SourceChange, compare_sources
 from cilia.model.policy.observed.flows import merge_flows, with_names
 from cilia.runtime.errors import Refused, Unavailable
+from cilia.runtime.text.lists import join_few
 
 _SUBJECT: Final = "the recorded flows that the change affects"
 

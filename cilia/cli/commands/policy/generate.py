@@ -11,7 +11,7 @@ from cilia.cli.commands.arguments import Parsers, add_output, add_repeatable, co
 from cilia.cli.commands.output import inform
 from cilia.cli.commands.policy.recorded import RecordedInput, add_flow_options, with_recorded
 from cilia.cli.commands.session import open_session
-from cilia.client.formatting import count, join_few
+from cilia.client.formatting import count
 from cilia.client.hosts import inspect_hosts
 from cilia.contracts.ids import NodeName
 from cilia.contracts.labels import BadLabel, parse_labels
@@ -22,6 +22,7 @@ from cilia.model.policy.observed.lookups import DnsRules
 from cilia.model.policy.observed.proof import Proof, Proposal, generate
 from cilia.model.policy.observed.proposal import WorkloadFilter, can_express
 from cilia.runtime.errors import BadInput
+from cilia.runtime.text.lists import join_few
 from cilia.runtime.text.yaml_writer import write_yaml
 
 

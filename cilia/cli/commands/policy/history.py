@@ -14,7 +14,7 @@ from cilia.cli.commands.policy.host_check import check_hosts
 from cilia.cli.commands.policy.names import NAME_HELP, find_named
 from cilia.cli.commands.session import with_session
 from cilia.client.explanations import describe_explanation
-from cilia.client.formatting import format_time, join_few
+from cilia.client.formatting import format_time
 from cilia.client.session import CHANGE_SECONDS, Session
 from cilia.client.verdicts.frontends import explain_in_cluster
 from cilia.contracts.explanations import Explained, ExplainFlow
@@ -36,6 +36,7 @@ from cilia.contracts.networks import is_network_key
 from cilia.contracts.realisation import Realised
 from cilia.contracts.tables import POLICIES, policy_name
 from cilia.runtime.errors import BadInput, Refused
+from cilia.runtime.text.lists import join_few
 
 COLUMNS = ("revision", "time", "author", "cause")
 HISTORY_CALLS = {"policy": POLICY_HISTORY, "service": LOADBALANCER_HISTORY}

@@ -13,7 +13,7 @@ from typing import NamedTuple
 from cilia.cli.commands.observe.record import fetch_flows
 from cilia.cli.commands.output import inform
 from cilia.cli.commands.policy.recorded import fetch_nodes, fetch_services
-from cilia.client.formatting import count, join_few
+from cilia.client.formatting import count
 from cilia.client.hosts import inspect_hosts
 from cilia.client.session import Session
 from cilia.client.verdicts.host_connections import connections_as_flows
@@ -32,6 +32,7 @@ from cilia.model.policy.observed.flows import merge_flows, with_names
 from cilia.model.policy.observed.node_ends import NodeEnds
 from cilia.model.policy.stored.host_versions import is_manual, read_version
 from cilia.model.policy.stored.recovery import load_policy
+from cilia.runtime.text.lists import join_few
 
 
 class HostCuts(NamedTuple):

@@ -8,12 +8,12 @@ from msgspec import Struct
 from cilia.cli.commands.arguments import Parsers, add_output, add_repeatable, command
 from cilia.cli.commands.output import inform, say
 from cilia.cli.commands.session import with_session
-from cilia.client.formatting import join_few
 from cilia.client.hosts import FirewallOff, inspect_hosts, list_hosts
 from cilia.client.session import Session
 from cilia.contracts.host_policy import POLICY_CONFIRM, ConfirmHosts, Host, HostFirewall, HostsConfirmed, HostState
 from cilia.contracts.protocols import protocol_name
 from cilia.contracts.tables import policy_name
+from cilia.runtime.text.lists import join_few
 
 
 class HostView(Struct, frozen=True):

@@ -6,7 +6,7 @@ from typing import Final
 from cilia.cli.commands.output import warn
 from cilia.cli.commands.policy.recorded import read_recorded, with_live_state
 from cilia.cli.commands.session import try_lookup
-from cilia.client.formatting import count, join_few
+from cilia.client.formatting import count
 from cilia.client.session import Session
 from cilia.contracts.flows import RECORDER_FLOWS, ListFlows
 from cilia.contracts.policies import ChangeAction, PolicyChange
@@ -15,6 +15,7 @@ from cilia.model.policy.observed.comparison import PARTLY_DENIED, FlowChange, Po
 from cilia.model.policy.observed.record import BadFlows
 from cilia.model.policy.stored.recovery import load_policy
 from cilia.runtime.errors import Refused, Unavailable
+from cilia.runtime.text.lists import join_few
 
 _SUBJECT: Final = "the recorded flows that the change affects"
 

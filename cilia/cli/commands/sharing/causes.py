@@ -10,7 +10,7 @@ from typing import NamedTuple
 
 from msgspec import Struct
 
-from cilia.client.formatting import count, join_few
+from cilia.client.formatting import count
 from cilia.client.mesh import remotes_of
 from cilia.contracts.mesh import Reach
 from cilia.contracts.mesh_service import MeshReport, RemoteReport
@@ -19,6 +19,7 @@ from cilia.contracts.services import BackendState, Service
 from cilia.contracts.sharing import Offer, Sharing
 from cilia.model.balancing.annotations import CLUSTERS, GLOBAL, SHARED
 from cilia.runtime.net.spans import family_of
+from cilia.runtime.text.lists import join_few
 
 
 class Cause(StrEnum):

@@ -19,11 +19,12 @@ from cilia.cli.commands.screen.tables import COLUMN_GAP
 from cilia.cli.commands.screen.terminal import clear_screen, show
 from cilia.cli.commands.session import try_lookup, with_session
 from cilia.client.flows.filters import RECORDS_SECONDS, add_filter_options, wanted_flows
-from cilia.client.formatting import count, format_time, format_volume, join_few
+from cilia.client.formatting import count, format_time, format_volume
 from cilia.client.session import Session
 from cilia.contracts.flow_events import FlowFilter, FlowKind
 from cilia.flows.relay.live import Backlog, observe
 from cilia.flows.traffic import Pair, Traffic, TrafficCounter
+from cilia.runtime.text.lists import join_few
 
 MAX_FLOW_RATE: Final = 10_000
 """Maximum number of flows per second from each node."""

@@ -4,7 +4,6 @@ from types import SimpleNamespace
 
 import pytest
 
-from cilia.client.session import Session
 from cilia.contracts.builds import Build, BuildGroup
 from cilia.contracts.kinds import KINDS, Kind
 from cilia.contracts.replicas import ReplicaStatus
@@ -19,13 +18,13 @@ LEADER = ReplicaStatus("a", True, build=NEW)
 def responses(monkeypatch):
     given = {"mesh": NoResponders("mesh", "status")}
 
-    async def respond(_self, call, _message, **_):
+    async def respond(_bus, call, _message, **_):
         if isinstance(found := given.get(call.component, [LEADER]), Exception):
             raise found
         return found
 
     monkeypatch.setitem(KINDS, "Route", Kind("Route", "policy", "", edition=2))
-    monkeypatch.setattr(Session, "call_replicas", respond)
+    monkeypatch.setattr("cilia.store.replica.editions.call_replicas", respond)
     return given
 
 
