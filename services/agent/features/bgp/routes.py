@@ -116,12 +116,12 @@ class RouteReconciler:
                 used = {route.metric for routes in self.applied.values() for route in routes}
                 await self._speaker.configure(sessions, needed, used)
         finally:  # even with a full disk, routes are withdrawn and known classes are used
-            metrics = {**self._speaker.metrics, (): ()}
+            metrics = {**self._speaker.metrics, (): None}
             await self._write_routes([(prefix, metrics[each]) for prefix, each in classes.items() if each in metrics])
 
-    async def _write_routes(self, changes: list[tuple[str, tuple[int, ...]]]) -> None:
-        """Give each prefix its metrics. A prefix without any is removed last."""
-        changes.sort(key=lambda change: not change[1])
+    async def _write_routes(self, changes: list[tuple[str, int | None]]) -> None:
+        """Give each prefix its metric. A prefix without one is removed last."""
+        changes.sort(key=lambda change: change[1] is None)
         for first in range(0, len(changes), BATCH_SIZE):
             await asyncio.sleep(BATCH_DELAY_SECONDS if first else 0)
             batch = {prefix: self._routes_of(prefix, each) for prefix, each in changes[first : first + BATCH_SIZE]}
@@ -136,6 +136,6 @@ class RouteReconciler:
                     del self.applied[prefix]
             self._pending.difference_update(batch)
 
-    def _routes_of(self, prefix: str, metrics: tuple[int, ...]) -> tuple[Blackhole, ...]:
+    def _routes_of(self, prefix: str, metric: int | None) -> tuple[Blackhole, ...]:
         guards = (loop_guard(prefix),) if self._desired.is_aggregate(prefix) else ()
-        return (*(Blackhole(prefix, metric) for metric in metrics), *guards) if metrics else ()
+        return () if metric is None else (Blackhole(prefix, metric), *guards)

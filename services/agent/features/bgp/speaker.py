@@ -17,11 +17,13 @@ from cilia.kernel.bird.control import CommandRefused, run_command
 from cilia.kernel.bird.speaker import BASE_CONFIG, CONFIG_FILE
 from cilia.runtime.errors import Unavailable
 from cilia.runtime.files.disk import rename_damaged, replace_file, sync_files
-from services.agent.features.bgp.table import FIRST_METRIC, read_routes, write_routes
+from services.agent.features.bgp.table import read_routes, write_routes
 
 DIRECTORY: Final = "bgp"
 STATE_FILE: Final = "state.json"
 NEXT_FILE: Final = "next.conf"
+FIRST_METRIC: Final = 0x9000_0000
+"""Lowest metric of a class. Release 0.4 derives the same metrics, so its routes can stay."""
 
 
 class SpeakerState(Struct, frozen=True):
@@ -43,7 +45,7 @@ class Speaker:
         self.directory = Path(state_directory, DIRECTORY)
         self.was_used, self.state = False, SpeakerState()
         self.is_loaded = False
-        self.metrics: dict[RouteClass, tuple[int, ...]] = {}
+        self.metrics: dict[RouteClass, int] = {}
         self._sessions: Sequence[Session] | None = None
         path = self.directory / STATE_FILE
         try:
@@ -68,7 +70,7 @@ class Speaker:
             OSError, ValueError, CommandRefused: The previous configuration stays.
         """
         classes = {metric: each for metric, each in self.state.classes.items() if metric in used}
-        metrics = {each: _assign_metrics(classes, each) for each in dict.fromkeys((*classes.values(), *needed))}
+        metrics = {each: _assign_metric(classes, each) for each in dict.fromkeys((*classes.values(), *needed))}
         passwords = {session.peering.options.secret: session.password for session in sessions if session.password}
         state = SpeakerState(classes, passwords)
         await asyncio.to_thread(self._write, NEXT_FILE, render_config(sessions, classes).encode())
@@ -101,17 +103,15 @@ class Speaker:
         sync_files([self.directory / name])
 
 
-def _assign_metrics(classes: dict[int, RouteClass], route_class: RouteClass) -> tuple[int, ...]:
-    """Return the metrics of a class's blackhole and device routes, and add them to ``classes``.
+def _assign_metric(classes: dict[int, RouteClass], route_class: RouteClass) -> int:
+    """Return the metric of a class's routes, and add it to ``classes``.
 
-    They derive from the class, so that they stay the same if the state is lost.
+    It derives from the class, so that it stays the same if the state is lost.
     """
-    checksum, metrics = zlib.crc32(msgspec.json.encode(route_class)), []
-    for first in (1 + (checksum >> 1), FIRST_METRIC + (checksum >> 2)):
-        metric = next(each for each in count(first) if classes.get(each, route_class) == route_class)
-        classes[metric] = route_class
-        metrics.append(metric)
-    return tuple(metrics)
+    first = FIRST_METRIC + (zlib.crc32(msgspec.json.encode(route_class)) >> 2)
+    metric = next(each for each in count(first) if classes.get(each, route_class) == route_class)
+    classes[metric] = route_class
+    return metric
 
 
 def remove_bgp(state_directory: str) -> None:

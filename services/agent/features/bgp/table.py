@@ -1,10 +1,7 @@
 """Reads and writes the kernel routes that tell BIRD which prefixes to advertise.
 
-Each prefix has two routes, and BIRD advertises it while either exists:
-
-- A route to ``cilia_net``, because systemd-networkd keeps the routes of a device that it does not
-  manage. It deletes blackhole routes unless their protocol is ``kernel``, which BIRD 2.0 ignores.
-- A blackhole route, because an agent that is rolled back to release 0.3 adopts only those.
+The routes lead to ``cilia_net``, because systemd-networkd keeps the routes of a device that it does
+not manage. It deletes blackhole routes unless their protocol is ``kernel``, which BIRD 2.0 ignores.
 
 Calls block on the kernel's RTNL lock and must run in the worker thread.
 """
@@ -47,10 +44,6 @@ PROTOCOL: Final = 0xCB
 """Origin of the routes. It is outside the numbers that FRR takes for its own and deletes."""
 RTN_BLACKHOLE: Final = 6
 RTA_PRIORITY, RTA_TABLE = 6, 15
-FIRST_METRIC: Final = 0x9000_0000
-"""Lowest metric of a route to ``cilia_net``. Blackhole routes have lower metrics. They therefore
-win after a rollback to release 0.3, whose filters reject the routes that it cannot delete.
-"""
 
 
 class Blackhole(NamedTuple):
@@ -63,7 +56,7 @@ class Blackhole(NamedTuple):
     @property
     def has_device(self) -> bool:
         """Whether the route should lead to ``cilia_net``."""
-        return self.table == KERNEL_TABLE and self.metric >= FIRST_METRIC
+        return self.table == KERNEL_TABLE
 
 
 def loop_guard(prefix: str) -> Blackhole:
@@ -94,7 +87,7 @@ def write_routes(added: Iterable[Blackhole], removed: Iterable[Blackhole]) -> No
     Raises:
         OSError: The kernel refused a route. All the others were written.
     """
-    # In this order, BIRD's best route changes only once when a prefix is added or removed.
+    # In this order, BIRD's best route changes only once when a prefix loses several routes.
     routes, removed, device = sorted(added), sorted(removed, reverse=True), ifindex(NET)
     with RtNetlink() as netlink:
         errors = netlink.call_many([_add(route, device if route.has_device else 0) for route in routes])

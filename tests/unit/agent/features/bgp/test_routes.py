@@ -1,5 +1,8 @@
 """The route reconciler, over a kernel table in memory and without a running speaker."""
 
+import zlib
+
+import msgspec
 import pytest
 
 from cilia.contracts.announcements import BGP_CLASS, DEFAULT_CLASS, L2_CLASS, Attributes, Export, ServiceChoice
@@ -8,7 +11,7 @@ from laboratory.service_maps import service_view
 from services.agent.features.bgp.desired import GRACEFUL_SHUTDOWN, DrainState
 from services.agent.features.bgp.routes import RouteReconciler
 from services.agent.features.bgp.speaker import Speaker, SpeakerState
-from services.agent.features.bgp.table import FIRST_METRIC, Blackhole, read_routes
+from services.agent.features.bgp.table import Blackhole, read_routes
 
 PREFIX = "203.0.113.1/32"
 CHOICE = ServiceChoice(BGP_CLASS, balancer_ips=True)
@@ -107,22 +110,21 @@ async def test_load_balancer_class_determines_whether_service_is_advertised_over
     )
 
 
-async def test_blackhole_routes_of_release_0_3_are_replaced_in_one_write(node):
-    node.speaker.state = SpeakerState({7: (("tor", Attributes()),)})
-    node.kernel = {Blackhole(PREFIX, 7)}
+async def test_blackhole_twin_of_release_0_4_is_removed_and_its_device_route_stays(node):
+    route_class = (("tor", Attributes()),)
+    checksum = zlib.crc32(msgspec.json.encode(route_class))
+    twin, route = Blackhole(PREFIX, 1 + (checksum >> 1)), Blackhole(PREFIX, 0x9000_0000 + (checksum >> 2))
+    node.speaker.state = SpeakerState({twin.metric: route_class, route.metric: route_class})
+    node.kernel = {twin, route}
     await node.routes.read()
     assert PREFIX in await node.step(web=WEB)
-    assert ([each.metric >= FIRST_METRIC for each in sorted(node.kernel)], node.writes) == ([False, True], 1)
-    assert Blackhole(PREFIX, 7) not in node.kernel
+    assert (node.kernel, node.writes) == ({route}, 1)
 
 
-async def test_best_route_of_a_prefix_is_a_blackhole_whose_class_release_0_3_keeps_after_a_rollback(node):
+async def test_bgp_route_that_another_program_deleted_is_restored(node):
     await node.step(TAGGED, web=WEB)
-    best, spare = sorted(node.kernel)
-    stored = Speaker(str(node.directory)).state.classes
-    assert (best.has_device, spare.has_device) == (False, True)
-    assert stored[best.metric] == stored[spare.metric] == (("tor", TAGGED.attributes),)
-    node.kernel = {spare}  # as systemd-networkd leaves it
+    (route,) = node.kernel
+    node.kernel = set()
     await node.routes.read()
     await node.step(TAGGED)
-    assert node.kernel == {best, spare}
+    assert (node.kernel, route.has_device) == ({route}, True)
