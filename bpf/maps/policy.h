@@ -25,8 +25,8 @@
  * If other rules deny some pods, such an identity may be one of them. The slot then has a SHAPE_ANY
  * entry under PEER_SET_SHARED, which limits PEER_SET_EVERY_POD to the members of a shared set. That
  * set is a bitmap of identities in a slot of its own, so all subjects of a cluster-wide denial use
- * one copy. The entry's `precedence` is the bitmap's slot << 1 | set. It is 0 if an earlier release
- * wrote the entry, and then there is no limit. cilia/contracts/shared_sets.py describes the bitmap.
+ * one copy. The entry's `precedence` is the bitmap's slot << 1 | set. If it is 0, there is no
+ * limit. cilia/contracts/shared_sets.py describes the bitmap.
  *
  * Pods of remote clusters (lib/lookup/cluster.h) have entries only as members of peer sets. A
  * remote pod that is not a member is treated as the unknown pod of its cluster, whether that is

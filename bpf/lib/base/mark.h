@@ -32,17 +32,11 @@
 
 _Static_assert(!(MARK_MASK & (0x00ff0000 | 0xc000 | 0xd0c4e3)), "marks of other software");
 
-/* Marks of the programs of format version 2, which still run for a moment during an upgrade. These
- * values are accepted and never set. */
-#define V2_MARK_QUEUED       0xc111a0fe
-#define V2_MARK_RELAYED      0xc11100fd
-#define V2_MARK_RELAYED_SNAT 0xc11100fc
-
 /* Return true if a packet has MARK_QUEUED. This mark skips policy, so it must match exactly, and
  * the packet must have arrived on a device: a process on the host can set any mark. */
 static __always_inline bool is_marked_queued(const struct __sk_buff *ctx)
 {
-	return (ctx->mark == MARK_QUEUED || ctx->mark == V2_MARK_QUEUED) && ctx->ingress_ifindex;
+	return ctx->mark == MARK_QUEUED && ctx->ingress_ifindex;
 }
 
 /* Return MARK_RELAYED or MARK_RELAYED_SNAT if a forwarded packet has it, or else 0. The host's
@@ -53,9 +47,9 @@ static __always_inline __u32 relay_mark(const struct __sk_buff *ctx)
 
 	if (!ctx->ingress_ifindex)
 		return 0;
-	if ((mark & MARK_MASK) == MARK_RELAYED || mark == V2_MARK_RELAYED)
+	if ((mark & MARK_MASK) == MARK_RELAYED)
 		return MARK_RELAYED;
-	if ((mark & MARK_MASK) == MARK_RELAYED_SNAT || mark == V2_MARK_RELAYED_SNAT)
+	if ((mark & MARK_MASK) == MARK_RELAYED_SNAT)
 		return MARK_RELAYED_SNAT;
 	return 0;
 }

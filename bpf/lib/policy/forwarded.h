@@ -26,7 +26,7 @@
 #include "maps/metrics.h"
 
 /* Write the source MAC address that marks a forwarded packet in the tunnel. The tunnel key stays
- * IDENTITY_HOST, because older releases drop a node's address under any other key. */
+ * IDENTITY_HOST, because the receiver drops a node's address under any other key. */
 static __always_inline void write_forwarded_mac(__u8 *mac)
 {
 	write_gateway_mac(mac);

@@ -8,7 +8,7 @@ import re
 from enum import StrEnum
 from ipaddress import IPv4Address, IPv6Address, ip_address, ip_network
 from pathlib import Path
-from typing import ClassVar, Final
+from typing import Final
 
 from msgspec import Struct
 from msgspec.structs import force_setattr
@@ -110,12 +110,6 @@ class DenyResponse(StrEnum):
 
 class Config(Struct, frozen=True, kw_only=True):
     """Settings of the agent, which connects a node's pods and programs its data plane."""
-
-    OLD_NAMES: ClassVar[dict[str, str]] = {
-        "audit_seconds": "drift_seconds",
-        "maps.unmasqueraded": "maps.non_masquerade",
-        "routes_repair_seconds": "routes_refresh_seconds",
-    }
 
     node: NodeName
     """Name of this node, as a DNS label. With ``kubernetes.enabled``, it may be a Node name with

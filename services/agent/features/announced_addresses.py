@@ -4,7 +4,6 @@ The control plane publishes one list per node in the ``announcements`` table on 
 announcer and its BGP subsystem share the subscription.
 """
 
-import asyncio
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass, field
 from ipaddress import ip_address
@@ -47,7 +46,7 @@ class AnnouncementsSubsystem(Subsystem):
 
     def loops(self) -> dict[str, Loop]:
         """Return the loops of the table."""
-        return {"table announcements": self._subscribe, "feed announcements": self._watch_table}
+        return {"table announcements": self._table.run, "feed announcements": self._watch_table}
 
     def calls(self) -> Calls:
         """Return the call with which the loadbalancer component checks its pools."""
@@ -79,24 +78,6 @@ class AnnouncementsSubsystem(Subsystem):
         self.checked.emit(request.addresses, report := AddressReport())
         problems = {cause: tuple(addresses) for cause, addresses in report.problems.items()}
         return Announced(tuple(report.addresses), tuple(report.on_link), problems)
-
-    async def _subscribe(self) -> None:
-        """Wait for the permission, which the NATS configuration of an older release lacks."""
-        while not await self.bus.may_subscribe(self.bus.subjects.delta(ANNOUNCEMENTS, self._node)):
-            await self._wait_for_beacon()
-        await self._table.run()
-
-    async def _wait_for_beacon(self) -> None:
-        received = asyncio.Event()
-
-        async def deliver(_: object) -> None:
-            received.set()
-
-        subscription = await self.bus.subscribe(self.bus.subjects.beacon(ANNOUNCEMENTS), deliver)
-        try:
-            await received.wait()
-        finally:
-            await self.bus.unsubscribe(subscription)
 
     async def _watch_table(self) -> None:
         await self._table.wait_complete()

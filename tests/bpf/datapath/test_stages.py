@@ -185,10 +185,6 @@ def test_bandwidth_limit_skb_mark_does_not_overlap_third_party_marks(here, bits)
     assert not mark & bits
 
 
-def test_bandwidth_limit_skb_mark_of_older_release_is_accepted_during_upgrade(here):
-    assert run_marked(here, "to_pod", "lxc2", mark=0xC111A0FE, came_by=here.devices["lxc1"])[0] == TC_ACT_OK
-
-
 @pytest.mark.parametrize("bits", OTHERS_MARKS.values(), ids=OTHERS_MARKS)
 def test_load_balanced_packet_skips_masquerade_despite_extra_firewall_mark_bits(bits):
     with node(variables={"masquerades": 1}, programs=frozenset({"to_uplink"})) as here, here.namespace.inside():

@@ -20,7 +20,6 @@ class ScriptedBus:
 
     def __init__(self, **answers: Answer) -> None:
         self.subjects = Subjects("test")
-        self.has_tls = True
         self.answers = {name.replace("_", "."): answer for name, answer in answers.items()}
         self.asked: list[tuple[str, Any]] = []
         self.asked_at: list[float] = []

@@ -22,7 +22,7 @@ log = logging.getLogger(__name__)
 
 OWNER_FILE: Final = "node.json"
 LEASE_FILE: Final = "lease"
-"""Format version 1 kept the node's etcd lease here. Nodes have no leases any more."""
+"""Format version 1 keeps the node's etcd lease in this file, which later versions do not use."""
 
 
 class StateOwner(Struct, frozen=True):

@@ -14,11 +14,8 @@ requests in flight can finish first.
 import asyncio
 import logging
 from collections.abc import Iterator, Mapping
-from contextlib import suppress
 from functools import partial
 from typing import Final, Protocol
-
-from msgspec.structs import replace
 
 from cilia.contracts.ids import EndpointId, NodeName, Revision, history_of
 from cilia.contracts.tables import ENDPOINTS, Endpoint, EndpointKey
@@ -41,8 +38,6 @@ SETTLE_SECONDS: Final = 1.0
 """How long a difference must persist before it is repaired. A response may be in flight."""
 ROWS_PER_SECOND: Final = 40
 """Rate of comparisons while nothing differs. In a busy cluster the sequence always advances."""
-OWNER_RETRY_SECONDS: Final = 300.0
-"""Retry interval for rows that lack only ``owner``, which an older identity component discards."""
 
 Difference = tuple[EndpointId, Endpoint | None, Pod | None]
 """An endpoint ID whose published row and local pod do not match."""
@@ -174,19 +169,11 @@ class Republisher:
     async def watch(self) -> None:
         """Compare whenever the rows may have changed, until cancelled."""
         revision, suspects = Revision(0), frozenset[Difference]()
-        clock, ownerless, owners_due = asyncio.get_running_loop().time, frozenset[Difference](), 0.0
         while True:
             if not suspects:
-                with suppress(TimeoutError):
-                    async with asyncio.timeout_at(owners_due if ownerless else None):
-                        revision = await self._rows.wait_newer(revision)
+                revision = await self._rows.wait_newer(revision)
             rows = await self._rows.wait_for_rows(revision)
             found = frozenset(self._differences(rows))
-            ownerless = frozenset(filter(self._lacks_only_new_fields, found))
-            if clock() < owners_due:
-                found -= ownerless
-            elif ownerless & suspects:
-                owners_due = clock() + OWNER_RETRY_SECONDS
             for endpoint, _, pod in found & suspects:
                 if pod is None:
                     self._withdraw(endpoint)
@@ -195,13 +182,6 @@ class Republisher:
                     self._wake.set()
             suspects = found - suspects
             await asyncio.sleep(SETTLE_SECONDS if found else max(SETTLE_SECONDS, len(rows) / ROWS_PER_SECOND))
-
-    def _lacks_only_new_fields(self, difference: Difference) -> bool:
-        _, row, pod = difference
-        if pod is None:
-            return False
-        older = replace(self._row_of(pod), membership=None)  # as an older identity component stores it
-        return row in (older, replace(older, owner=""))
 
     def _differences(self, rows: Mapping[EndpointId, Endpoint]) -> Iterator[Difference]:
         for pod in self._parts.endpoints:

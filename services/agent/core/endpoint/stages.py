@@ -110,7 +110,7 @@ def with_networks(labels: tuple[str, ...], source: Iterable[str]) -> tuple[str, 
 def update_pod(pod: Pod, request: CreateEndpoint) -> Pod:
     """Apply the fields that a repeated request may replace.
 
-    Docker reveals aliases after the start, and can change networks. Older agents stored no owner.
+    Docker reveals aliases after the start, and can change networks. Stored pods may lack an owner.
     """
     pod = replace(pod, aliases=request.aliases or pod.aliases, owner=request.owner or pod.owner)
     if request.membership is None:

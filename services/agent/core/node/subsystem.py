@@ -39,12 +39,9 @@ from services.agent.core.node.tables import Tables
 
 log = logging.getLogger(__name__)
 
-REPORT_SECONDS: Final = 30.0
 POOLS_SECONDS: Final = 5.0
 """How long a registration waits for the pools table."""
 CHECK_SECONDS: Final = 15.0
-RETRY_CHECKS: Final = 20
-"""Checks between two reports while the node's row disagrees. An older ipam drops the field."""
 
 
 class NodeSubsystem(Subsystem):
@@ -73,7 +70,6 @@ class NodeSubsystem(Subsystem):
         self.pool = AddressPool(
             config.versions, released=read_releases(releases), save=partial(write_releases, releases)
         )
-        self._has_egress = config.egress_gateway
         self._own_pools = (config.pool, config.pool6)
         self.registered = Signal[Addresses]()
         self.comparison_due = Signal[Revision]()
@@ -116,21 +112,7 @@ class NodeSubsystem(Subsystem):
             "envoy presence": partial(self._envoy.run, self.registration),
             "blocks": self.registration.request_blocks,
             "spare blocks": self.registration.return_blocks,
-            **({"egress presence": self._report_egress} if self._has_egress else {}),
         }
-
-    async def _report_egress(self) -> None:
-        """Repeat the setting while the node's row lacks it, because an older ipam drops it."""
-
-        def is_missing() -> bool:
-            row = self.tables.nodes.rows(ONE_SHARD).get(self.registration.node)
-            return row is not None and not row.has_egress_gateway
-
-        while True:
-            await self.tables.nodes.wait_until(is_missing)
-            await asyncio.sleep(REPORT_SECONDS)
-            if is_missing():
-                self.registration.report_again()
 
     def warnings(self) -> list[str]:
         """Return why the installed Envoy is unusable."""
@@ -169,7 +151,6 @@ class NodeSubsystem(Subsystem):
         own = self.registration.node
         row = change.upserts.get(own)
         if row is not None:
-            self._envoy.set_node_row(row)
             self.registration.record_draining(draining=row.draining, sequence=change.sequence)
             self.registration.record_blocks(row.pod_cidrs, change.sequence)
         is_as_it_was = own not in change.removes and (row is None or set(self.pool.blocks) <= set(row.pod_cidrs))
@@ -223,32 +204,19 @@ class EnvoyPresence:
     def __init__(self, program: str) -> None:
         self._name, self._program = program, EnvoyProgram()
         self._problem = self._program.check_now(program)
-        self.is_installed = self._in_row = not self._problem
-        self._checks_until_retry = 0
+        self.is_installed = not self._problem
 
     def warnings(self) -> list[str]:
         """Return why an installed Envoy is unusable. A missing one is no problem by itself."""
         return [f"HTTP and TLS rules cannot be used: {self._problem}"] if self._problem and self._program.exists else []
 
-    def set_node_row(self, row: Node) -> None:
-        """Record the node's own row in the nodes table."""
-        self._in_row = row.has_envoy
-
-    async def check(self) -> bool:
-        """Look for the program again, and return True if the result must be reported."""
-        self._problem = await self._program.check(self._name)
-        before, self.is_installed = self.is_installed, not self._problem
-        self._checks_until_retry -= 1
-        if self.is_installed == before and (self._in_row == before or self._checks_until_retry > 0):
-            return False
-        self._checks_until_retry = RETRY_CHECKS
-        return True
-
     async def run(self, registration: Registration) -> None:
         """Report changes until cancelled."""
         while True:
             await asyncio.sleep(CHECK_SECONDS)
-            if await self.check():
+            self._problem = await self._program.check(self._name)
+            before, self.is_installed = self.is_installed, not self._problem
+            if self.is_installed != before:
                 registration.report_envoy(has_envoy=self.is_installed)
 
 

@@ -120,8 +120,7 @@ class BgpSubsystem(Subsystem):
         row, self._withholds_cluster_ips = replace(row, exports=exports), exports != row.exports
         if row.peerings or self._speaker.was_used or self._row:
             self._row, self._poll_at = row, -math.inf
-            is_leaving = row.draining or row.is_leaving
-            self._drained_at = min(self._drained_at, self._clock()) if is_leaving else math.inf
+            self._drained_at = min(self._drained_at, self._clock()) if row.is_leaving else math.inf
             self._is_used.set()
             self._due.set()
 
@@ -284,9 +283,8 @@ class BgpSubsystem(Subsystem):
             self._poll_at = now + POLL_SECONDS - RETRY_SECONDS
             await self._poll(row, now)
         drain = DrainState.NONE
-        if row.draining or row.is_leaving:
-            # An older loadbalancer component sets only `draining`, and names no substitutes.
-            may_withdraw = not row.is_leaving or (row.substitutes and self._can_hand_over)
+        if row.is_leaving:
+            may_withdraw = row.substitutes and self._can_hand_over
             drain = DrainState.DONE if may_withdraw and now >= self._drained_at + DRAIN_SECONDS else DrainState.WARNING
         if self._derived != (row.exports, drain):
             self._derived = (row.exports, drain)

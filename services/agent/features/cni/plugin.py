@@ -91,8 +91,6 @@ class Plugin:
 
     async def _run_command(self, request: Request) -> bytes:
         match request.command:
-            case Command.STATUS:
-                pass  # only an older cilia-cni forwards it; cilia-cni.c says why it must succeed
             case Command.GC:
                 await self._collect_garbage(request)
             case Command.DEL:

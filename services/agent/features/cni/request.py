@@ -31,12 +31,11 @@ HOOK: Final = "HOOK"
 
 
 class Command(StrEnum):
-    """Commands that reach an agent; the plugin answers ``VERSION`` by itself."""
+    """Commands that reach an agent; the plugin answers ``VERSION`` and ``STATUS`` by itself."""
 
     ADD = "ADD"
     DEL = "DEL"
     CHECK = "CHECK"
-    STATUS = "STATUS"
     GC = "GC"
 
 

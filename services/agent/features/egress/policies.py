@@ -71,7 +71,7 @@ class EgressPolicies(Subsystem):
 
     def __init__(self, bus: Bus, node: str, state_directory: str) -> None:
         self.changed, self.reporting = Signal[[]](), Signal[EgressReport]()
-        self._bus, self._node, self._file = bus, node, policies_file(state_directory)
+        self._node, self._file = node, policies_file(state_directory)
         self._table = TableSubscriber(bus, EGRESS, [ONE_SHARD], is_optional=True)
         self._labels = TableSubscriber(bus, EGRESS_NODES, [node], is_optional=True)
         saved = read_or_set_aside(self._file, msgspec.json.Decoder(_Saved).decode)
@@ -126,14 +126,8 @@ class EgressPolicies(Subsystem):
         )
 
     async def _subscribe(self) -> None:
-        """Wait for the permission, which the NATS configuration of an older release lacks."""
         if self.is_known:
             self.changed.emit()
-        usual = self._cause
-        while not await self._bus.may_subscribe(self._bus.subjects.delta(EGRESS, ONE_SHARD)):
-            self._cause = "NATS denies the egress gateway policies; update its permissions with 'cilia pki init'"
-            await asyncio.sleep(RETRY_SECONDS)
-        self._cause = usual
         async with asyncio.TaskGroup() as group:
             group.create_task(self._labels.run())
             await self._table.run()

@@ -259,12 +259,7 @@ class Reports:
             self._due.set()
 
     async def subscribe(self) -> None:
-        """Follow the table once NATS permits it. An older release's configuration does not."""
-        backoff = Backoff(FIRST_BACKOFF_SECONDS, MAX_BACKOFF_SECONDS)
-        while not await self._bus.may_subscribe(self._bus.subjects.delta(HOST_ASSIGNMENTS, self._node)):
-            self.error = "NATS does not let this agent read its host policy; update the NATS permissions"
-            await backoff.sleep()
-        self.error = ""
+        """Follow the table, until cancelled."""
         await self._table.run()
 
     async def watch(self) -> None:

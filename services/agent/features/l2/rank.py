@@ -3,7 +3,7 @@ No I/O.
 
 A node without a NATS connection ranks below a connected node, because its data may be stale.
 A drained or cordoned node reports the same state. It therefore announces an address only if no
-other node can, and agents of older releases compute the same ranking.
+other node can.
 """
 
 from enum import IntEnum

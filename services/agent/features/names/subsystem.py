@@ -93,10 +93,7 @@ class NamesSubsystem(Subsystem):
     def warnings(self) -> Iterable[str]:
         yield from (self._writer.error, self._store_error)
         if self._addresses and not self._pods.complete:
-            yield (
-                "the DNS names of containers have not synced; "
-                "check that the identity component and the NATS permissions are upgraded"
-            )
+            yield "the DNS names of containers have not synced; check that the identity component is running"
 
     async def _check_change(self, check: ChangeCheck) -> None:
         if not check.scope.names:

@@ -1,8 +1,7 @@
 """Opens the two TCP listeners that answer health probes from other nodes.
 
 The first is an echo server in the health endpoint, the agent's internal pod for probes. That
-endpoint is absent while the agent is down, and in older releases. Its absence is not a network
-fault.
+endpoint is absent while the agent is down. Its absence is not a network fault.
 
 The second listener (``beacon`` in the code) therefore tells other nodes whether to probe the
 endpoint. It listens on the pods' gateway address only while the endpoint is in service. The kernel

@@ -1,7 +1,7 @@
 """Builds IPv4 probes that can take a path which the node's routes do not use yet. No I/O.
 
-The other node's kernel replies, so its agent may be busy or of an older release. Each probe carries
-a *token* of 32 bits. An echo reply and a TCP reply both return it at :data:`TOKEN_OFFSET`.
+The other node's kernel replies, so its agent may be busy. Each probe carries a *token* of 32 bits.
+An echo reply and a TCP reply both return it at :data:`TOKEN_OFFSET`.
 """
 
 import socket

@@ -56,7 +56,7 @@ def _answered(replies: ProbeResults) -> set[str]:
 
 
 async def is_agent_running(bus: Bus, node: NodeName) -> bool:
-    """Return True if a node's agent responds to an empty request that older agents also serve."""
+    """Return True if a node's agent responds to an empty request."""
     try:
         await bus.call_node(node, AGENT_ADDRESSES_WAIT, AwaitAddresses((), Identity(Reserved.HOST)), timeout=2)
     except Unavailable:

@@ -4,8 +4,7 @@ Every second, the policy component broadcasts a version number that covers all s
 requests the changes whenever that number differs from its own. A lost broadcast therefore delays an
 update by only a second.
 
-A node that needs no secret does not use NATS for this, because the NATS permissions of older
-releases do not allow the request.
+A node that needs no secret does not use NATS for this.
 """
 
 import asyncio
@@ -19,7 +18,6 @@ from nats.aio.msg import Msg
 from cilia.bus import Bus
 from cilia.contracts.ids import NodeName
 from cilia.contracts.layer7 import SecretRef
-from cilia.contracts.messages import ProblemCode
 from cilia.contracts.secrets import POLICY_SECRET_FETCH, FetchSecrets, SecretsBeacon, SecretsFetched
 from cilia.model.http.files import Secrets
 from cilia.runtime.concurrency.backoff import Backoff
@@ -164,10 +162,8 @@ class SecretCache:
         except (Refused, Unavailable) as error:
             if not self._backoff.failures:
                 log.warning("failed to fetch secrets from the policy component, will retry: %s", error)
-            is_forbidden = isinstance(error, Refused) and error.problem.code is ProblemCode.FORBIDDEN
-            remedy = "; run 'cilia pki init' to update the permissions" if is_forbidden else ""
             for name in request.known:
-                self._fail(name, f"could not be fetched: {error}{remedy}")
+                self._fail(name, f"could not be fetched: {error}")
         if doubtful or before != (self._values, self._failures):
             self._changed()
         return self._version is not None

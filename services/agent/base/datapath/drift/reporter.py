@@ -94,7 +94,5 @@ class DriftReporter:
             change = await self._unpublished.get()
             try:
                 await self._bus.publish(self._bus.subjects.drift(self._node), msgspec.json.encode(change))
-                if not self._bus.has_tls:
-                    await self._bus.publish(self._bus.subjects.audit(self._node), msgspec.json.encode(change))
             except Unavailable as error:
                 log.debug("failed to publish a report of external changes to kernel state: %s", error)

@@ -107,11 +107,10 @@ def attach_all(objects: LoadedObject, pins: Path, points: Sequence[AttachPoint],
 
 def _pin_dns_inspector(objects: LoadedObject, pins: Path) -> None:
     """Pin the program that the DNS proxy runs, atomically in place of its predecessor."""
-    if INSPECT_DNS in objects.programs:  # the setting object_file may name an older object
-        fresh = pins / f"{INSPECT_DNS}_next"
-        fresh.unlink(missing_ok=True)
-        objects.program(INSPECT_DNS).pin(fresh)
-        fresh.rename(pins / INSPECT_DNS)
+    fresh = pins / f"{INSPECT_DNS}_next"
+    fresh.unlink(missing_ok=True)
+    objects.program(INSPECT_DNS).pin(fresh)
+    fresh.rename(pins / INSPECT_DNS)
 
 
 def drop_links(pins: Path, wanted: Iterable[str] = ()) -> None:

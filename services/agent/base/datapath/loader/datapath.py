@@ -199,16 +199,18 @@ def config_variables(
 
 def _policy_variables(config: Config) -> dict[str, int]:
     rate = config.policy_deny_response_limit if config.policy_deny_response is DenyResponse.ICMP else 0
-    variables = {"deny_response_rate": rate, "has_host_firewall": config.host_firewall}
-    variables["has_egress_gateway"] = config.egress_gateway
-    variables["has_cilium_nodes"] = config.kubernetes.beside_cilium
-    variables["filters_frontends"] = config.host_firewall and config.host_firewall_frontends
-    return {name: value for name, value in variables.items() if value}  # object_file may lack them
+    return {
+        "deny_response_rate": rate,
+        "has_host_firewall": config.host_firewall,
+        "has_egress_gateway": config.egress_gateway,
+        "has_cilium_nodes": config.kubernetes.beside_cilium,
+        "filters_frontends": config.host_firewall and config.host_firewall_frontends,
+    }
 
 
 def _encryption_variables(encryption: DatapathEncryption) -> dict[str, int | bool | bytes]:
     if not encryption.port:
-        return {}  # the setting object_file may name an object that lacks them
+        return {}
     ports = encryption.exempt_ports
     return {
         "wireguard_port": encryption.port,

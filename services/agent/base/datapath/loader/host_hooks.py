@@ -89,8 +89,6 @@ class HostHooks:
     def adopt(self, config: Config, main: LoadedObject) -> None:
         """Keep the previous agent's firewall, or remove it if it has been turned off since."""
         self._shared_maps = main.maps.keys()
-        if maps.HOST_STATE.name not in main.maps:  # the setting object_file may name an older object
-            return
         with main.map(maps.HOST_STATE) as state:
             was_on = state.lookup(0) is not None
             self.is_wanted = was_on and config.host_firewall

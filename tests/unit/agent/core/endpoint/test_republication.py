@@ -12,7 +12,7 @@ from cilia.contracts.agent import EndpointReference
 from cilia.contracts.ids import EndpointId, Identity, Incarnation, Revision
 from cilia.contracts.tables import ENDPOINTS, Endpoint, EndpointKey
 from cilia.runtime.errors import Unavailable
-from services.agent.core.endpoint.republication import MAX_CONCURRENT, OWNER_RETRY_SECONDS, OwnRows
+from services.agent.core.endpoint.republication import MAX_CONCURRENT, OwnRows
 from tests.fakes.clock import end, in_fake_time, now, settle
 from tests.unit.agent.core.endpoint.node import NODE, Node
 from tests.unit.agent.tables import MirroredTable
@@ -260,15 +260,12 @@ async def test_agent_reads_own_endpoint_records_once_cache_reaches_required_revi
 
 
 @in_fake_time
-async def test_endpoint_resync_backs_off_if_older_control_plane_drops_workload_owner() -> None:
+async def test_endpoint_resync_restores_workload_owner_that_a_row_lacks() -> None:
     node = Node()
     await pods(node, 1)
     pod = await node.create("web0", labels={"app": "web"}, owner="Deployment/web")  # a repeated request
     node.kernel.journal.clear()
     async with watching(node):
-        for expected in ("Deployment/web", ""):
-            node.services.change(pod.id, replace(node.services.rows[pod.id], owner=""))
-            await asyncio.sleep(60)
-            assert node.services.rows[pod.id].owner == expected
-        await asyncio.sleep(OWNER_RETRY_SECONDS)
+        node.services.change(pod.id, replace(node.services.rows[pod.id], owner=""))
+        await asyncio.sleep(60)
         assert node.services.rows[pod.id].owner == "Deployment/web"

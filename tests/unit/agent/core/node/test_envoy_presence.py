@@ -2,10 +2,9 @@
 
 import asyncio
 
-from cilia.contracts.tables import Node
 from services.agent.core.node.subsystem import EnvoyPresence
 from tests.fakes.clock import in_fake_time
-from tests.unit.agent.core.node.test_membership import N1, answer
+from tests.unit.agent.core.node.test_membership import answer
 from tests.unit.agent.core.node.test_registration import Setting
 from tests.unit.envoy.test_program import install
 
@@ -28,10 +27,7 @@ async def test_agent_immediately_reports_when_envoy_is_installed_or_removed(tmp_
     await asyncio.sleep(20)
     assert reports == [(False, False), (True, True)]
     await asyncio.sleep(400)
-    assert len(reports) == 3
-    presence.set_node_row(Node(N1, "", has_envoy=True))
-    await asyncio.sleep(400)
     program.unlink()
     await asyncio.sleep(20)
-    assert (reports[3:], presence.warnings()) == ([(False, True)], [])
+    assert (reports[2:], presence.warnings()) == ([(False, True)], [])
     await setting.stop()

@@ -38,7 +38,7 @@ class Stage:
         self.publisher = TablePublisher(self.broker.bus(), RESOLVED, computed=self.resolver.rows, clock=now)
         self.view = ResolvedPolicy(self.broker.bus(), clock=now)
         self.old = TablePublisher(self.broker.bus(), RESOLVED, computed=self.flat.rows, clock=now)
-        self.old.reset({}, 1, 1)  # a replica of release 0.2, which only some tests run
+        self.old.reset({}, 1, 1)  # a replica that publishes the flat form, which only some tests run
         self.history, self.batches, self.epoch = [{}], [], 1
         self.switch()
         self.commit(identity(300, "k8s:app=web"), identity(301, "k8s:app=db"), identity(302, "k8s:role=peer"))

@@ -192,12 +192,3 @@ def test_a_restarted_agent_does_not_reuse_the_address_that_was_just_freed(
     restarted = Setting(tmp_path, monkeypatch).subsystem.pool
     restarted.set_blocks(["10.1.0.0/28"])
     assert restarted.allocate() != freed
-
-
-async def test_egress_setting_is_reported_again_if_an_older_ipam_dropped_it(tmp_path, monkeypatch) -> None:
-    monkeypatch.setattr(module, "REPORT_SECONDS", 0.001)
-    setting = Setting(tmp_path, monkeypatch, egress_gateway=True)
-    async with running(setting.subsystem.registration.run), running(setting.subsystem.loops()["egress presence"]):
-        await setting.subsystem.registration.incarnation()
-        setting.tables["nodes"].commit({"node1": Node(NodeName("node1"), "192.0.2.1")})
-        await until(lambda: setting.bus.asked.count("RegisterNode") > 1)

@@ -131,11 +131,10 @@ async def test_failed_cni_add_error_code_indicates_retryability(tmp_path: Path, 
 
 @in_fake_time
 @pytest.mark.parametrize("error", [Unavailable("identity", "the bus is away"), NodeDraining(NodeName("node1"))])
-async def test_cni_status_succeeds_even_while_cni_add_fails(tmp_path: Path, error: Exception) -> None:
+async def test_cni_add_reports_unavailable_control_plane_and_draining_node(tmp_path: Path, error: Exception) -> None:
     runtime = Runtime(tmp_path)
     runtime.node.kernel.fail = {"publish": error}
     assert str(error) in (await runtime.call("ADD")).document["msg"]
-    assert await runtime.call("STATUS") == (0, {})
 
 
 @in_fake_time

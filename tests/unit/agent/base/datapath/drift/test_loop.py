@@ -29,7 +29,6 @@ class ScriptedBus:
         self.subjects = Subjects("test")
         self.published: list[tuple[str, ForeignChange]] = []
         self.refusals = 0
-        self.has_tls = True
 
     async def publish(self, subject: str, payload: bytes) -> None:
         if self.refusals:
@@ -58,17 +57,6 @@ async def test_datapath_drift_is_reported_in_status_and_on_nats(caplog: pytest.L
     ((subject, change),) = bus.published
     assert subject == "cilia.v1.test.drift.node1"
     assert change == ForeignChange(NODE, 1_000, "ipcache", ("a was 1, not 2", "b was missing, not 3"), 2)
-
-
-async def test_drift_is_also_published_on_legacy_nats_subject_without_tls() -> None:
-    bus = ScriptedBus()
-    bus.has_tls = False
-    reporter = reporter_on(bus)
-    reporter.report(Drift("ipcache", ("a was 1, not 2",)))
-    async with running(reporter.run):
-        await until(lambda: len(bus.published) == 2)
-    assert [subject for subject, _ in bus.published] == ["cilia.v1.test.drift.node1", "cilia.v1.test.audit.node1"]
-    assert bus.published[0][1] == bus.published[1][1]
 
 
 async def test_drift_report_counts_all_differences_even_if_list_is_truncated() -> None:

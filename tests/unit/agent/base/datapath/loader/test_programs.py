@@ -47,6 +47,9 @@ class FakeMap:
     def pin(self, path: Path) -> None:
         path.touch(exist_ok=False)
 
+    def lookup(self, _key: int) -> None:
+        return None
+
 
 class FakeObjects:
     """A loaded data plane; each one has ids of its own."""
@@ -59,6 +62,9 @@ class FakeObjects:
 
     def program(self, name: str) -> FakeProgram:
         return FakeProgram(self._first + list(IDS).index(name))
+
+    def map(self, _layout: object) -> nullcontext[FakeMap]:
+        return nullcontext(FakeMap())
 
     def close(self) -> None:
         self.closed = True

@@ -51,7 +51,7 @@ async def test_drained_gateway_keeps_a_less_preferred_route(node, tmp_path):
         agent.subsystem.set_ready({GROUP})
         assert "ORIGIN_IGP; accept;" in await read_filter()
         agent.set_policy(drained="n1")
-        await node.follow(replace(ROW, draining=True))
+        await node.follow(replace(ROW, draining=True, is_leaving=True))
         assert "add((65535, 0)); bgp_med = 1; bgp_path.prepend(64513); accept;" in await read_filter()
 
 
