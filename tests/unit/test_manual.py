@@ -25,7 +25,8 @@ PAGES = sorted(str(path.relative_to(ROOT)) for pattern in PAPERS for path in ROO
 FENCED = re.compile(r"^```(\w*)\n(.*?)^```", re.MULTILINE | re.DOTALL)
 COMMAND = re.compile(r"(?:^|\| |&& )cilia ([^|&<>\n]*)", re.MULTILINE)
 READING_FOLDERS = ("getting-started", "concepts", "guides", "operations")
-MAX_READING_WORDS = 60_000
+MAX_READING_WORDS = 50_000
+MAX_PAGES = 110
 
 
 def prose(path: Path) -> str:
@@ -66,6 +67,10 @@ def test_every_docs_page_is_in_a_folder_named_after_a_section_of_the_index() -> 
     sections = re.findall(r"^## (.+)$", prose(docs / "README.md"), re.MULTILINE)
     folders = {docs / section.lower().replace(" ", "-") for section in sections}
     assert [page for page in docs.rglob("*.md") if page.parent not in folders] == [docs / "README.md"]
+
+
+def test_manual_stays_under_page_limit() -> None:
+    assert len([*(ROOT / "docs").rglob("*.md")]) <= MAX_PAGES, "add a section to the feature's guide or reference page"
 
 
 def test_user_manual_sections_stay_under_word_limit() -> None:

@@ -135,8 +135,8 @@ def test_documented_observe_command_shows_the_denied_request_and_its_policies(sh
 
 
 def test_documented_dns_commands_list_and_explain_example_lookup(shell):
-    listing = example("guides/dns-tools.md", "List learnt names").splitlines()[0].removeprefix("$ ")
-    shown = shell.run_on_demo(listing, example("guides/dns-tools.md", "Explain a connection or a query"))
+    listing = example("guides/dns.md", "List learnt names").splitlines()[0].removeprefix("$ ")
+    shown = shell.run_on_demo(listing, example("guides/dns.md", "Explain a connection or a query"))
     assert "pay.example.test 198.51.100.10 shop/cart-1" in shown
     assert shown.count("ALLOWED") >= 4
     assert "DENIED" not in shown

@@ -24,6 +24,7 @@ from tools.reference.settings import find_components
 from tools.tree import ROOT
 
 COMPONENTS = find_components()
+PARSERS = ("cilia/manifests/*.py", "cilia/model/policy/language/*.py", "cilia/model/balancing/**/*.py")
 LIMITS_OF_MESSAGES = {"cilia.manifests.documents.MAX_ERRORS", "cilia.model.policy.language.warnings.MAX_WARNINGS"}
 
 
@@ -105,7 +106,8 @@ def test_helm_reference_describes_value_only_with_comment_directly_above_it() ->
 def test_reference_docs_list_every_policy_and_service_limit() -> None:
     constants = {
         ".".join((*path.relative_to(ROOT).with_suffix("").parts, name))
-        for path in (*ROOT.glob("cilia/model/policy/language/*.py"), *ROOT.glob("cilia/model/balancing/**/*.py"))
+        for pattern in PARSERS
+        for path in ROOT.glob(pattern)
         for name in re.findall(r"^MAX_\w+", path.read_text(), re.MULTILINE)
     }
     assert constants - {name for section in SECTIONS.values() for name in section["constants"]} == LIMITS_OF_MESSAGES
