@@ -1,56 +1,37 @@
-"""Checks that no command, setting or other interface of an earlier release is removed or retyped.
+"""Checks that no command, setting or other interface of the latest release is removed or retyped.
 
-``python -m tools.interface`` lists the faults. ``--record REVISION`` adds a release.
+``python -m tools.interface`` lists the faults. ``--record`` makes this tree the latest release.
 """
 
 import argparse
 import os
-import shutil
-import subprocess
 import sys
 import tomllib
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Iterator, Sequence
 from fnmatch import fnmatchcase
 from pathlib import Path
 from typing import Final
 
-from laboratory.programs.former_tree import former_tree
 from tools.interface import Inventory
 from tools.interface.comparison import find_removals
-from tools.interface.inventory import collect, parse_inventory
+from tools.interface.inventory import collect, format_inventory, parse_inventory
+from tools.interface.python import list_public_names
 from tools.interface.type_changes import find_type_changes
+from tools.tree import ROOT
 
-HERE: Final = Path(__file__).resolve().parent
-ACCEPTED: Final = HERE / "accepted.toml"
-
-
-def record(revision: str) -> None:
-    """Write the inventory of a release, by running the collectors on that release's code."""
-    with former_tree(revision) as tree:
-        shutil.copytree(HERE, tree / "tools" / "interface", dirs_exist_ok=True)
-        command = (sys.executable, "-m", "tools.interface.inventory")
-        text = subprocess.run(command, cwd=tree, check=True, stdout=subprocess.PIPE, text=True).stdout
-    (HERE / "releases" / f"{revision}.txt").write_text(text)
+RELEASE: Final = Path(__file__).resolve().with_name("release.txt")
+ACCEPTED: Final = RELEASE.with_name("accepted.toml")
 
 
-def read_releases() -> dict[str, Inventory]:
-    """Return the committed inventories by release."""
-    return {path.stem: parse_inventory(path.read_text()) for path in sorted((HERE / "releases").glob("*.txt"))}
+def read_accepted() -> list[str]:
+    """Return the patterns of accepted faults."""
+    breaks = tomllib.loads(ACCEPTED.read_text()).get("break", ())
+    return [f"{how}: {pattern}" for each in breaks for how in ("removed", "changed") for pattern in each.get(how, ())]
 
 
-def read_accepted() -> dict[str, list[str]]:
-    """Return the patterns of accepted faults by release."""
-    return {
-        release: [
-            f"{how}: {pattern}" for each in found for how in ("removed", "changed") for pattern in each.get(how, ())
-        ]
-        for release, found in tomllib.loads(ACCEPTED.read_text()).items()
-    }
-
-
-def collect_today(releases: Mapping[str, Inventory]) -> Inventory:
-    """Return today's inventory, with the Python names that any release offered."""
-    modules = (item for each in releases.values() for item in each.items() if item[0].startswith("python "))
+def collect_today(released: Inventory) -> Inventory:
+    """Return today's inventory, with the Python names that the release offered."""
+    modules = (item for item in released.items() if item[0].startswith("python "))
     return collect({f"{owner.removeprefix('python ')}:{name}" for owner, names in modules for name in names})
 
 
@@ -71,19 +52,14 @@ def find_faults(released: Inventory, today: Inventory, accepted: Sequence[str]) 
 def main() -> int:
     """Run the check, or record a release. Return the exit code."""
     parser = argparse.ArgumentParser(prog="python -m tools.interface", description=__doc__)
-    parser.add_argument("--record", metavar="REVISION", help="write the inventory of a release")
+    parser.add_argument("--record", action="store_true", help=f"write this tree's inventory to {RELEASE.name}")
     options = parser.parse_args()
-    os.chdir(HERE.parents[1])
+    os.chdir(ROOT)
     if options.record:
-        record(options.record)
+        RELEASE.write_text(format_inventory(collect(list_public_names())))
         return 0
-    releases, accepted = read_releases(), read_accepted()
-    today = collect_today(releases)
-    faults = [
-        f"interface of {release}: {fault}"
-        for release, released in releases.items()
-        for fault in find_faults(released, today, accepted.get(release, ()))
-    ]
+    released = parse_inventory(RELEASE.read_text())
+    faults = [f"interface: {fault}" for fault in find_faults(released, collect_today(released), read_accepted())]
     print(*faults, sep="\n", end="\n" if faults else "")
     return int(bool(faults))
 

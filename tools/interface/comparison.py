@@ -1,10 +1,10 @@
-"""Finds the public names, such as flags, that an earlier release had and the current code lacks."""
+"""Finds the public names, such as flags, that the release had and the current code lacks."""
 
 import re
 from collections.abc import Iterator, Sequence
 from itertools import takewhile
 
-from tools.interface import ANY, Inventory
+from tools.interface import Inventory
 from tools.interface.type_changes import lists_types
 
 
@@ -29,7 +29,7 @@ def _is_offered(name: str, today: Sequence[str]) -> bool:
     flag, equals, _ = name.partition("=")
     if equals and flag in today and not any(each.startswith(f"{flag}=") for each in today):
         return True
-    return name in today or ANY in today
+    return name in today
 
 
 def _parent(owner: str) -> tuple[str, str] | None:

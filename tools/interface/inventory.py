@@ -1,14 +1,11 @@
-"""Collects, writes and reads an inventory: the list of a release's public names and interfaces.
-
-Run as a program, it prints the inventory of the source tree in the current directory.
-"""
+"""Collects, writes and reads an inventory: the list of a release's public names and interfaces."""
 
 from collections.abc import Iterable
 from itertools import chain
 
 from tools.interface import Inventory
 from tools.interface.commands import collect_commands
-from tools.interface.python import describe_name, list_public_names
+from tools.interface.python import describe_name
 from tools.interface.services import collect_services
 
 
@@ -32,7 +29,3 @@ def parse_inventory(text: str) -> Inventory:
     """Read the text that :func:`format_inventory` wrote."""
     lines = (line.split(" -> ") for line in text.splitlines())
     return {owner: names.split() for owners, names in lines for owner in owners.split(", ")}
-
-
-if __name__ == "__main__":
-    print(format_inventory(collect(list_public_names())), end="")

@@ -1,54 +1,59 @@
 """Lists public Python names, message fields and function arguments, for the compatibility check."""
 
-import ast
 import inspect
+import re
 from collections.abc import Iterator
 from enum import Enum
 from importlib import import_module
 from pathlib import Path
 from pkgutil import resolve_name
 from types import NoneType
-from typing import Any, Final, get_type_hints
+from typing import Any, Final, get_args, get_origin, get_type_hints
 from urllib.parse import quote
 
 from msgspec import Struct, structs
 
+from cilia.contracts.calls import Call
+from cilia.contracts.channels import Channel
+from cilia.contracts.messages import Problem
+from cilia.contracts.tables import Table
 from tools.interface import Facts
 from tools.interface.kinds import Direction, describe_annotation
 
-_PUBLIC_PACKAGE: Final = Path("cilia/contracts")
-_PUBLIC_NAMES: Final = (
-    "cilia.bus:Bus",
-    "cilia.bus:BusConfig",
-    "cilia.bus:connect_bus",
+_SHOWN_NAMES: Final = (
+    *(f"cilia.bus:{name}" for name in ("Bus", "BusConfig", "connect_bus")),
     *(f"cilia.client.api:{name}" for name in ("connect", "Client", "Applied", "NotEnforced")),
     *(f"cilia.client.api:{name}" for name in ("Failure", "BadConfig", "BadInput", "Refused", "Unavailable")),
     "cilia.table.subscriber:ALL",
     "cilia.table.subscriber:TableSubscriber",
-    "cilia.cluster.local:LocalCluster",
-    "laboratory.cluster:LocalCluster",
-    "laboratory.mesh:LocalMesh",
-    "laboratory.partitions:cut",
 )
-"""Names outside of the contracts that the manual of some release offers."""
+"""The manual's names besides the calls, tables and channels, and their messages."""
 
 
 def list_public_names() -> Iterator[str]:
-    """Yield the public names of the current directory's tree, as ``module:name``."""
-    for path in sorted(_PUBLIC_PACKAGE.glob("[!_]*.py")):
-        for statement in ast.parse(path.read_text()).body:
-            match statement:
-                case (
-                    ast.ClassDef(name)
-                    | ast.FunctionDef(name)
-                    | ast.AnnAssign(ast.Name(name))
-                    | ast.Assign([ast.Name(name)])
-                ) if not name.startswith("_") and len(name) > 1:  # a single letter is a TypeVar
-                    yield f"cilia.contracts.{path.stem}:{name}"
-    for name in _PUBLIC_NAMES:
-        path = Path(name.partition(":")[0].replace(".", "/"))
-        if path.is_dir() or path.with_suffix(".py").exists():
-            yield name
+    """Yield the Python names that the manual shows, as ``module:name``."""
+    yield from _SHOWN_NAMES
+    messages: set[type] = set()
+    _add_messages(Problem, messages)
+    for path in sorted(Path("cilia/contracts").glob("[!_]*.py")):
+        module = import_module(f"cilia.contracts.{path.stem}")
+        for name in re.findall(r"^([A-Z]\w+)(?::.*)? =", path.read_text(), re.MULTILINE):
+            if isinstance(declared := getattr(module, name), (Call, Table, Channel)):
+                yield f"{module.__name__}:{name}"
+                for role in ("request", "reply", "key", "row", "message"):
+                    _add_messages(getattr(declared, role, None), messages)
+    yield from sorted(f"{each.__module__}:{each.__name__}" for each in messages)
+
+
+def _add_messages(annotation: Any, found: set[type]) -> None:
+    """Add the messages and enums that a type consists of."""
+    kind = get_origin(annotation) or annotation
+    if isinstance(kind, type) and issubclass(kind, (Struct, Enum)) and kind not in found:
+        found.add(kind)
+        for field in structs.fields(kind) if issubclass(kind, Struct) else ():
+            _add_messages(field.type, found)
+    for each in get_args(annotation):
+        _add_messages(each, found)
 
 
 def describe_name(full_name: str) -> Facts:
@@ -59,7 +64,7 @@ def describe_name(full_name: str) -> Facts:
     except (ImportError, AttributeError):
         return
     yield f"python {module}", name
-    if isinstance(value, import_module("cilia.contracts.tables").Table):
+    if isinstance(value, Table):
         yield "tables", value.name
         words = (*describe_annotation("key", value.key), *describe_annotation("row", value.row))
         yield from ((f"{Direction.BOTH} table {value.name}", word) for word in words)
@@ -87,7 +92,7 @@ def _describe_class(full_name: str, kind: Any) -> Facts:
         yield from describe_message(f"{Direction.BOTH} {full_name}", kind)
     if not issubclass(kind, Exception):
         yield from _arguments(full_name, kind)
-    for base in (each for each in kind.__mro__ if each.__module__.startswith(("cilia.", "laboratory."))):
+    for base in (each for each in kind.__mro__ if each.__module__.startswith("cilia.")):
         for name in vars(base):
             member = inspect.getattr_static(kind, name)
             if not name.startswith("_") and isinstance(member, property):

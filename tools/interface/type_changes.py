@@ -1,4 +1,4 @@
-"""Finds the types that changed in a way that breaks a program written for an earlier release."""
+"""Finds the types that changed in a way that breaks a program written for the release."""
 
 import builtins
 from collections.abc import Iterator, Sequence
@@ -48,7 +48,7 @@ def _includes(wide: str, narrow: str) -> bool:
     if wide in (narrow, plain, ANY_KIND, _WIDER_NUMBERS.get(plain)):
         return True
     base, derived = _find_class(wide), _find_class(plain)
-    if base is None or derived is None:  # an internal class may have moved without an alias
+    if base is None or derived is None:  # an internal class may have moved
         return "=" not in wide and wide.rpartition(".")[2] == plain.rpartition(".")[2]
     try:
         return base is derived or (derived is not bool and issubclass(derived, base))
@@ -57,7 +57,7 @@ def _includes(wide: str, narrow: str) -> bool:
 
 
 def _find_class(kind: str) -> type | None:
-    """Return today's class for a name of any release; aliases lead to renamed classes."""
+    """Return the class of a name, if it still exists."""
     try:
         found = resolve_name(kind) if "." in kind else getattr(builtins, kind)
     except (ImportError, AttributeError, ValueError):

@@ -4,54 +4,50 @@ from collections.abc import Iterable, Sequence
 from typing import Literal
 
 import pytest
-from cilia.aliases import ALIASES
 from msgspec import Struct, defstruct
 
 from cilia.cli.commands import grammar
-from cilia.contracts.ids import Revision, history_of
+from cilia.client.api import Client
+from cilia.contracts.ids import Revision
 from services.ipam.config import Config
-from tests.cluster.upgrade.releases import REVISIONS
-from tools.interface.__main__ import collect_today, find_faults, main, read_accepted, read_releases
+from tools.interface.__main__ import RELEASE, collect_today, find_faults, main, read_accepted
 from tools.interface.comparison import find_removals
 from tools.interface.inventory import format_inventory, parse_inventory
 from tools.interface.kinds import Direction, describe_annotation, describe_schema
 from tools.interface.type_changes import find_type_changes
 from tools.tree import ROOT
 
-RELEASES = read_releases()
+RELEASED = parse_inventory(RELEASE.read_text())
 
 
 @pytest.fixture(scope="module")
 def today():
     with pytest.MonkeyPatch.context() as patch:
         patch.chdir(ROOT)
-        return collect_today(RELEASES)
+        return collect_today(RELEASED)
 
 
-@pytest.mark.parametrize("release", REVISIONS.values())
-def test_released_public_api_has_no_removals_or_type_changes(today, release):
-    assert [*find_faults(RELEASES[release], today, read_accepted().get(release, ()))] == []
+def test_released_public_api_has_no_removals_or_type_changes(today):
+    assert [*find_faults(RELEASED, today, read_accepted())] == []
 
 
 def test_injected_breaking_changes_fail_api_compatibility_check(monkeypatch, capsys):
     monkeypatch.chdir(ROOT)
     monkeypatch.setattr("sys.argv", ["interface"])
     monkeypatch.delitem(grammar.COMMANDS, "top")
-    monkeypatch.delitem(ALIASES["cilia.contracts.messages"], "Flow")
-    monkeypatch.setattr("services.ipam.config.Config.OLD_NAMES", {})
+    monkeypatch.delattr("cilia.contracts.watches.WATCH_NODES")
     monkeypatch.setattr("cilia.contracts.messages.Revised", type("Revised", (Struct,), {}))
     monkeypatch.setattr("cilia.contracts.messages.Empty", defstruct("Empty", [], array_like=True))
-    monkeypatch.setitem(history_of.__annotations__, "return", str)
+    monkeypatch.setitem(Client.apply.__annotations__, "return", str)
     monkeypatch.setitem(Config.__annotations__, "pools", str)
     assert main() == 1
     assert set(capsys.readouterr().out.splitlines()) >= {
-        "interface of 36902125: removed: command cilia top",
-        "interface of 12a859c: removed: python cilia.contracts.messages Flow",
-        "interface of 12a859c: removed: settings ipam lease_seconds",
-        "interface of 36902125: removed: arguments cilia.contracts.messages:Revised revision",
-        "interface of 5ba70a14: changed: cilia.contracts.messages:Empty $ was object, is array",
-        "interface of 5ba70a14: changed: cilia.contracts.ids:history_of return was int, is str",
-        "interface of 5ba70a14: changed: settings ipam pools was tuple, is str",
+        "interface: removed: command cilia top",
+        "interface: removed: python cilia.contracts.watches WATCH_NODES",
+        "interface: removed: arguments cilia.contracts.messages:Revised revision",
+        "interface: changed: cilia.contracts.messages:Empty $ was object, is array",
+        "interface: changed: cilia.client.api:Client.apply return was cilia.client.api.Applied, is str",
+        "interface: changed: settings ipam pools was tuple, is str",
     }
 
 
@@ -78,7 +74,7 @@ def test_injected_breaking_changes_fail_api_compatibility_check(monkeypatch, cap
 )
 def test_api_compatibility_check_reports_each_removal_once(today, owner, name):
     without = today | {owner: [each for each in today[owner] if each != name]}
-    assert [*find_removals(RELEASES["36902125"], without)] == [f"{owner} {name}"]
+    assert [*find_removals(today, without)] == [f"{owner} {name}"]
 
 
 @pytest.mark.parametrize(
@@ -99,7 +95,9 @@ def test_api_compatibility_check_allows_only_backward_compatible_signature_chang
 
 
 def test_api_compatibility_check_fails_if_json_string_becomes_object_or_array():
-    assert [each for each in find_type_changes(RELEASES["36902125"], RELEASES["5ba70a14"]) if "json" in each] == [
+    released = {"output json version $": ["*:string"]}
+    today = {"output json version $": ["cilia:string", "components:object", "problems:array"]}
+    assert [*find_type_changes(released, today)] == [
         "json version $ components was string, is object",
         "json version $ problems was string, is array",
     ]
