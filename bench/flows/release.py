@@ -35,7 +35,7 @@ from cilia.cli.localcluster.procfs import cpu_seconds
 from cilia.contracts.flow_events import ObserveFlows
 from cilia.flows.hubble.masks import CLIENT_DEFAULT
 from cilia.kernel.reach.sockets import open_socket
-from laboratory.programs.former_tree import ROOT, former_tree
+from laboratory.programs.former_tree import ROOT, cli_module, former_tree
 from laboratory.rounds import Rounds, ratios
 from laboratory.wait import NotInTime, block_until
 
@@ -50,7 +50,7 @@ REQUESTS: Final[Mapping[str, Mapping[str, Any]]] = {
 }
 START: Final = """
 import json, sys
-from cilia.cli.localcluster.cluster import LocalCluster
+from laboratory.cluster import LocalCluster
 from laboratory.policies import Policies
 
 settings = {"event-limit": "0", "event-share": "1"}
@@ -91,7 +91,7 @@ def _running(tree: Path, role: str) -> Iterator[_Subject]:
     name = f"flows{os.getpid()}-{role}"
     run = partial(subprocess.run, cwd=tree, env=os.environ | {"PYTHONPATH": str(tree)}, stdout=subprocess.PIPE)
     with ExitStack() as stack:
-        stack.callback(run, (sys.executable, "-m", "cilia.cli.commands.cli", "cluster", "down", "--name", name))
+        stack.callback(run, (sys.executable, "-m", cli_module(tree), "cluster", "down", "--name", name))
         pods = json.loads(run((sys.executable, "-c", START, name, POLICY), check=True).stdout)
         senders = [
             (stack.enter_context(open_socket(netns_path(network), socket.SOCK_DGRAM)), address)

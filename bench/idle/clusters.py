@@ -10,6 +10,7 @@ from typing import Final
 
 from cilia.cli.localcluster.procfs import marked_pids
 from cilia.cli.localcluster.state import load_state
+from laboratory.programs.former_tree import cli_module
 
 ADD_PODS: Final = """
 import sys
@@ -34,7 +35,7 @@ def idle_cluster(tree: Path, name: str, *flags: str) -> Iterator[str]:
         environment = os.environ | {"PYTHONPATH": str(tree)}
         subprocess.run((sys.executable, *arguments), cwd=tree, env=environment, stdout=subprocess.DEVNULL, check=True)
 
-    command = ("-m", "cilia.cli.commands.cli", "cluster")
+    command = ("-m", cli_module(tree), "cluster")
     run_python(*command, "up", "--name", name, *flags)
     try:
         run_python("-c", ADD_PODS, name)

@@ -29,7 +29,6 @@ from laboratory.datapath.edge import OWN_MAC, ROUTER_MAC, Edge, framed, wired
 from laboratory.datapath.rig import NODE, TC_ACT_REDIRECT, A, B, Node, Pod, R, W, node
 from laboratory.rounds import Rounds, ratios
 from laboratory.service_maps import WEB, service_view, set_services
-from tools.build import ROOT
 
 End = tuple[str, int]
 XDP_TX: Final = 3
@@ -47,7 +46,7 @@ def measure_packets(turns: Rounds, rounds: int, services: int, former: Path | No
     with ExitStack() as stack:
         replay = stack.enter_context(loaded_replay())
         here, subjects = _of_objects(replay, OBJECTS_DIR, services, stack)
-        beside = _of_objects(replay, former / OBJECTS_DIR.relative_to(ROOT), services, stack)[1] if former else {}
+        beside = _of_objects(replay, objects_of(former), services, stack)[1] if former else {}
         gross = turns.take("packets", paired(subjects, beside) | _floors(replay, here, stack), rounds)
     overhead = gross.pop("replay")
     net = {name: [ns - median(overhead) for ns in each] for name, each in gross.items()}

@@ -9,6 +9,13 @@ from tempfile import TemporaryDirectory
 from typing import Final
 
 ROOT: Final = Path(__file__).resolve().parents[2]
+PREVIOUS: Final = "77b3aed6"
+"""The commit of the latest release, 0.4."""
+
+
+def cli_module(tree: Path) -> str:
+    """Return the module of a tree's command line, which release 0.4 has in another folder."""
+    return "cilia.cli.commands.cli" if (tree / "cilia/cli").is_dir() else "cilia.commands.cli"
 
 
 @contextmanager
