@@ -6,7 +6,7 @@ from cilia.contracts.services import NodeIpam
 from cilia.model.allocation.networks import ALL_NETWORKS, CLUSTER_NETWORKS, RESERVED_PORTS, NetworkSettings
 from cilia.runtime.errors import check_setting
 from cilia.store.replica.config import ReplicaConfig
-from services.loadbalancer.gateway_settings import GatewayConfig, IngressConfig
+from services.loadbalancer.gateways.settings import GatewayConfig, IngressConfig
 
 
 class Config(ReplicaConfig, frozen=True, kw_only=True):

@@ -2,36 +2,39 @@
 
 No other task writes the component's cache. A large update yields to the event loop, and so does the
 validation of a large request. A lock keeps the two apart, so that a request never sees a
-half-updated cache.
+half-updated cache. No table is committed before the rows of all tables are computed.
 """
 
 import asyncio
+import logging
 import time
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Callable, Mapping
 from typing import Any, Final
 
 from cilia.bus import Bus
+from cilia.contracts.announcements import CONDITIONS
 from cilia.contracts.ids import Revision
 from cilia.contracts.principals import Role
 from cilia.contracts.services import BACKENDS, SERVICES
-from cilia.model.gateway.inputs import GatewaySettings
-from cilia.runtime.concurrency.notify import Wakeup, finishes_within
-from cilia.runtime.concurrency.time_slice import run_sliced
-from cilia.store.kvstore import Changes, Etcd, Reset
+from cilia.runtime.concurrency.notify import Signal, finishes_within
+from cilia.runtime.concurrency.time_slice import Steps, run_sliced
+from cilia.runtime.errors import Unavailable
+from cilia.store.kvstore import Changes, Etcd, KvstoreError, Reset
 from cilia.store.replica.informer import BaseInformer, commit_step, install_tables
 from cilia.store.replica.mirror import Mirror
 from cilia.table.churn import ChurnPublisher
 from cilia.table.publisher import TablePublisher
 from cilia.table.reload import Reload
-from services.loadbalancer.advertising.publication import AnnouncementPublisher
-from services.loadbalancer.egress.publication import EgressPublisher
-from services.loadbalancer.gateways.publication import GatewayPublisher
 from services.loadbalancer.state.records import LoadBalancerKeys
 from services.loadbalancer.tables.cache import Cache
 from services.loadbalancer.tables.derivation import ChangedRows
 
+log = logging.getLogger(__name__)
+
 WATCH_SECONDS: Final = 0.01
 """Time within which a watch usually delivers a write."""
+Rows = dict[TablePublisher[Any, Any], dict[Any, Any]]
+"""The changed rows of some tables; None marks a removed row."""
 
 
 class Informer(BaseInformer):
@@ -39,34 +42,25 @@ class Informer(BaseInformer):
 
     Attributes:
         turn: The lock that a task holds while it needs the cache to stay at one revision.
-        records_due: Set when the leader's records about gateways may be outdated.
+        publishers: Those of the Services and of the backends.
+        conditions: The publisher of the objects' conditions, to which features add rows.
+        cleared: Emitted before a reload, when the features must attach new tables to the cache.
+        derivations: Each brings a feature's tables up to date, and returns the changed rows.
     """
 
     subject = Role.LOADBALANCER
 
-    def __init__(
-        self,
-        bus: Bus,
-        etcd: Etcd,
-        keys: LoadBalancerKeys,
-        mirror: Mirror,
-        settings: GatewaySettings | None = None,
-        *,
-        has_egress: bool = False,
-    ) -> None:
+    def __init__(self, bus: Bus, etcd: Etcd, keys: LoadBalancerKeys, mirror: Mirror) -> None:
         super().__init__()
         self.bus, self.etcd, self.keys, self._mirror = bus, etcd, keys, mirror
-        self.cache = Cache(keys, settings, has_egress=has_egress)
+        self.cache, self.barrier = Cache(keys), mirror.barrier
         self.publishers: tuple[TablePublisher[Any, Any], ...] = (
             TablePublisher(bus, SERVICES),
             ChurnPublisher(bus, BACKENDS),
         )
-        self.publication = AnnouncementPublisher(bus)
-        self.barrier = mirror.barrier
-        self.publication.guard(self.barrier)
-        self.gateways, self.records_due = GatewayPublisher(bus, self.barrier), Wakeup()
-        self.egress = EgressPublisher(bus)
-        self.egress.guard(self.barrier)
+        self.conditions = TablePublisher(bus, CONDITIONS)
+        self.cleared = Signal[[]]()
+        self.derivations: list[Callable[[Reset | Changes, ChangedRows], Steps[Rows]]] = []
         self.turn = asyncio.Lock()
 
     async def catch_up(self) -> Revision:
@@ -86,46 +80,43 @@ class Informer(BaseInformer):
             await self.reach_in_time(await self.etcd.put(self.keys.progress(Role.LOADBALANCER), b""))
         return self.revision
 
+    async def store_records(self, subject: str, writes: Mapping[str, bytes | None]) -> bool:
+        """Store or delete (None) the leader's findings. Return False if that must be repeated.
+
+        They are in etcd so that all replicas derive the same rows from them.
+        """
+        if self.barrier.is_recovering:
+            return False
+        try:
+            await self.etcd.delete_many([key for key, value in writes.items() if value is None])
+            await self.reach_in_time(await self.etcd.put_many((key, value) for key, value in writes.items() if value))
+        except (KvstoreError, Unavailable) as error:
+            log.warning("failed to store %s, will retry: %s", subject, error)
+            return False
+        return True
+
     def _watch(self) -> AsyncIterator[Reset | Changes]:
-        return self._mirror.follow(self.cache.prefixes)
+        return self._mirror.follow(tuple(self.cache.folds))
 
     async def _apply(self, step: Reset | Changes) -> None:
         async with self.turn:
             await self._apply_step(step)
-
-    async def _update_gateways(self, step: Reset | Changes, difference: ChangedRows) -> None:
-        tables = self.cache.gateways
-        changed = await run_sliced(tables.recompute())
-        self.gateways.commit(changed, step, self._mirror.epoch, is_used=tables.is_used)
-        if tables.workloads:
-            for gateway in tables.workloads.keys() & {
-                *difference.services,
-                *(key.service for key in difference.backends),
-            }:
-                self.gateways.reconfigured.emit(gateway)
-        if (
-            isinstance(step, Reset)
-            or changed.workloads
-            or (tables.is_used and not tables.stored_settings)
-            or any(event.key.startswith(self.keys.gateway_records) for event in step.events)
-        ):
-            self.records_due.set()
 
     async def _apply_step(self, step: Reset | Changes) -> None:
         if isinstance(step, Reset):
             await run_sliced(self.cache.pods.drain())
             await run_sliced(self.cache.tables.drain())
             self.cache.clear()
+            self.cleared.emit()
         else:
             self.cache.heard_ns = time.time_ns()
         difference = await run_sliced(self.cache.apply_events(step.events))
-        advertised = await run_sliced(self.cache.advertising.recompute(difference.services))
-        advertised.conditions.update(self.cache.tables.conditions.take_changes())
-        egress = await run_sliced(self.cache.egress.recompute())
-        advertised.conditions.update(egress.conditions)
-        self.egress.commit(egress, step, self._mirror.epoch)
-        self.publication.commit(advertised, step, self._mirror.epoch)
-        await self._update_gateways(step, difference)
+        changed: Rows = {self.conditions: self.cache.tables.conditions.take_changes()}
+        for derive in self.derivations:
+            for publisher, rows in (await run_sliced(derive(step, difference))).items():
+                changed[publisher] = changed[publisher] | rows if publisher in changed else rows
+        for publisher, rows in changed.items():
+            commit_step(publisher, rows, step, self._mirror.epoch)
         tables: tuple[dict[Any, Any], ...] = difference
         if isinstance(step, Changes):
             for publisher, rows in zip(self.publishers, tables, strict=True):

@@ -13,7 +13,6 @@ from msgspec.structs import replace
 
 from cilia.bus.rpc.calls import Calls
 from cilia.contracts import loadbalancer
-from cilia.contracts.announcement_objects import ANNOUNCEMENT_KINDS
 from cilia.contracts.history import PolicyRevision
 from cilia.contracts.kinds import edition_of
 from cilia.contracts.loadbalancer import (
@@ -40,13 +39,11 @@ from cilia.runtime.errors import Refused
 from cilia.store.kvstore import OutOfSpace
 from cilia.store.replica.editions import require_known_kinds
 from cilia.store.replica.history import check_text
-from services.loadbalancer.advertising.publication import NOT_PERMITTED
 from services.loadbalancer.changes.marks import evaluate_health, plan_override, plan_quarantines, targets_stale_node
-from services.loadbalancer.changes.plan import OVERHEAD, plan_objects
+from services.loadbalancer.changes.plan import OVERHEAD, plan_objects, require_enabled
 from services.loadbalancer.changes.store import Store
 from services.loadbalancer.changes.warnings import MAX_WARNINGS
 from services.loadbalancer.config import Config
-from services.loadbalancer.egress.admission import require_enabled
 from services.loadbalancer.informer import Informer
 from services.loadbalancer.state.readers import to_row
 from services.loadbalancer.tables.cache import Cache
@@ -85,10 +82,8 @@ class Requests:
         read = partial(_parse_request, request, cause.applied_ns, warnings.append)
         objects = read() if len(request.text) <= SHORT_TEXT else await asyncio.to_thread(read)
         informer = self.informer
-        require_enabled(informer.cache.egress, objects)
+        require_enabled(informer.cache, objects)
         await require_known_kinds(informer.bus, informer.barrier, informer.cache.catalog.kinds, objects)
-        if informer.publication.is_refused and any(key.startswith(ANNOUNCEMENT_KINDS) for key in objects):
-            warnings.insert(0, NOT_PERMITTED)
         cause = replace(cause, applied_ns=time.time_ns())
         planner = partial(plan_objects, self.config, objects, author=request.author, dry_run=request.dry_run)
         changed = await self.store.change(planner, cause, dry_run=request.dry_run, fence=request.fence)

@@ -22,7 +22,7 @@ def make_views(informer: Informer) -> tuple[View[Any, Any, Any], ...]:
     """Return the views of Services and of the other objects' conditions."""
     return (
         View(WATCH_SERVICES, informer.publishers[0], _describe_service),
-        View(WATCH_OBJECT_CONDITIONS, informer.publication.conditions, _describe_conditions),
+        View(WATCH_OBJECT_CONDITIONS, informer.conditions, _describe_conditions),
     )
 
 

@@ -8,60 +8,79 @@ has its own requests, so that it does not depend on other objects.
 import asyncio
 import logging
 import time
-from collections.abc import Iterator
-from contextlib import ExitStack, contextmanager
-from dataclasses import dataclass, field
+from collections.abc import Collection, Iterator, Sequence
+from contextlib import ExitStack, contextmanager, suppress
+from functools import partial
 from itertools import chain, islice
-from typing import Final
+from typing import Any, Final
 
 from msgspec.structs import replace
 
-from cilia.bus import Bus
 from cilia.bus.rpc.fanout import Fanout
-from cilia.bus.rpc.node_poll import MAX_REASONS, NO_RESPONSE, NodePoll, summarize_reasons
-from cilia.contracts.announcement_objects import ANNOUNCEMENT_KINDS
+from cilia.bus.rpc.node_poll import MAX_REASONS, NO_RESPONSE, NodePoll, poll_until, wait_seconds
 from cilia.contracts.ids import NodeName, Revision
-from cilia.contracts.loadbalancer import AGENT_SERVICES_AWAIT, AwaitServices, ServicesInForce
+from cilia.contracts.loadbalancer import AGENT_SERVICES_AWAIT, AwaitServices, ServiceScope, ServicesInForce
 from cilia.contracts.realisation import NodeRealised, Realised, WaitRealised
 from cilia.contracts.services import SHARDS
-from cilia.runtime.concurrency.notify import Broadcast, Wakeup, finishes_within
-from cilia.runtime.errors import Failure, Refused, Unavailable
+from cilia.runtime.concurrency.notify import Broadcast, Wakeup
+from cilia.runtime.errors import Failure, Unavailable
 from cilia.table.heads import Heads
-from services.loadbalancer.advertising.publication import NOT_PERMITTED
-from services.loadbalancer.egress.derivation import KEY_PREFIX
-from services.loadbalancer.egress_checks import EgressWait
+from services.loadbalancer.feature import Feature, FeatureWait
 from services.loadbalancer.informer import Informer
-from services.loadbalancer.serving.waits import GatewayWait
 from services.loadbalancer.tables.change_scope import describe_unready, find_scope
 
 log = logging.getLogger(__name__)
 
-MAX_SECONDS: Final = 60.0
 REQUEST_SECONDS: Final = 1.0
 POLL_SECONDS: Final = 0.25
 
 
-@dataclass(slots=True)
 class _ObjectWait:
-    """The progress of a wait for named objects."""
+    """One client's wait for named objects."""
 
-    gateways: GatewayWait
-    egress: EgressWait
-    unready: tuple[str, ...] = ()
-    poll: NodePoll = field(default_factory=NodePoll)
-    done: dict[str, ServicesInForce] = field(default_factory=dict)
-    announced: set[str] = field(default_factory=set)
+    def __init__(self, informer: Informer, keys: Collection[str], features: Sequence[FeatureWait]) -> None:
+        self._informer, self._features = informer, features
+        owned = {key for each in features for key in each.owned}
+        self._keys = [key for key in keys if key not in owned]
+        self._poll, self._scope, self._nodes = NodePoll(), ServiceScope(), list[NodeName]()
+        self.done: dict[str, ServicesInForce] = {}
 
-    def find_obstacle(self, node: NodeName, response: ServicesInForce | Refused) -> str:
-        """Record a response. An address is reachable as soon as one node announces it."""
-        if isinstance(response, Refused):
-            return response.problem.message
+    async def run(self) -> None:
+        """Wait until the objects are ready, then for the nodes, and then for each feature."""
+        await self._poll.wait_until_clear(self._update_scope)
+        # A later revision may have brought the address that an object was waiting for.
+        request = _await_request(self._informer, self._informer.revision, REQUEST_SECONDS / 2, self._scope)
+        await self._poll.run(request, self._nodes, self._find_obstacle)
+        for feature in self._features:
+            await feature.run(self.done)
+
+    def with_stragglers(self, progress: Realised) -> Realised:
+        """Add the nodes that have not confirmed the change, and the reasons."""
+        late, reasons = set(self._poll.late), self._poll.reasons
+        for nodes, texts in (each.describe_progress() for each in self._features):
+            late.update(nodes)
+            reasons += texts
+        return replace(progress, stragglers=tuple(sorted(late)), reasons=reasons)
+
+    async def _update_scope(self) -> list[str]:
+        """Find what the nodes must confirm. Return why the objects cannot work yet."""
+        async with self._informer.turn:
+            cache = self._informer.cache
+            scope = find_scope(cache, self._keys)
+            added = [name for each in self._features for name in each.find_services(scope.names)]
+            self._scope = replace(scope, names=tuple(sorted({*scope.names, *added})))
+            for feature in self._features:
+                self._scope = feature.extend_scope(self._scope)
+            self._nodes = [*map(NodeName, cache.topology.sites)] if self._keys or self._scope.names else []
+            unready = chain(describe_unready(cache, self._keys), *(each.describe_unready() for each in self._features))
+            return list(islice(unready, MAX_REASONS))
+
+    def _find_obstacle(self, node: NodeName, response: ServicesInForce) -> str:
         if not response.complete:
             return response.obstacle or NO_RESPONSE
-        self.announced.update(each for each, problem in response.announcements.items() if not problem)
-        for each, problem in response.announcements.items():
-            if each not in self.announced:
-                return f"no node announces {each}: {problem}"
+        for feature in self._features:
+            if obstacle := feature.find_obstacle(response):
+                return obstacle
         self.done[node] = response
         return ""
 
@@ -69,8 +88,8 @@ class _ObjectWait:
 class Waiter:
     """Handles ``loadbalancer.wait`` requests. The supervisor must run ``run``."""
 
-    def __init__(self, bus: Bus, informer: Informer) -> None:
-        self._bus, self._informer = bus, informer
+    def __init__(self, informer: Informer, features: Sequence[Feature[Any]]) -> None:
+        self._informer, self._features = informer, features
         self._wanted: list[Revision] = []
         self._answers: dict[str, tuple[Revision, ServicesInForce]] = {}
         self._requested: set[str] = set()
@@ -78,29 +97,27 @@ class Waiter:
 
     async def wait(self, request: WaitRealised) -> Realised:
         """Reply when all nodes have programmed the revision, or with the stragglers on timeout."""
-        revision, requested_ns = request.revision, time.time_ns()
-        seconds = min(max(request.timeout_seconds, 0.0), MAX_SECONDS)
-        if request.keys:
-            state = _ObjectWait(
-                GatewayWait(self._informer, revision, request.keys), EgressWait(self._informer, request.keys)
-            )
-            keys = tuple(key for key in state.gateways.other_keys if not key.startswith(KEY_PREFIX))
-            is_complete = await finishes_within(seconds, self._wait_for_objects(revision, keys, state))
-            timed = self._with_times(revision or self._informer.revision, requested_ns, state.done | state.egress.done)
-            reasons = state.unready + summarize_reasons(state.poll.late) + state.egress.reasons
-            reasons += tuple(sorted(filter(None, state.gateways.reasons.values()))[:MAX_REASONS])
-            late = set(state.poll.late).union(state.egress.poll.late, *state.gateways.late.values())
-            return replace(timed, complete=is_complete, stragglers=tuple(sorted(late)), reasons=reasons)
+        informer, revision, keys, requested_ns = self._informer, request.revision, request.keys, time.time_ns()
+        features = [each.begin_wait(revision, keys) for each in self._features] if keys else []
+        objects, is_complete = _ObjectWait(informer, keys, features) if keys else None, False
         with ExitStack() as stack:
-            try:
-                async with asyncio.timeout(seconds):
-                    revision = await self._wait_revision(revision)
-                    await self._informer.barrier.wait_for()  # the list of nodes may be incomplete
-                    stack.enter_context(self._track_revision(revision))
-                    await self._wait_for_nodes(revision)
-            except TimeoutError:
-                return self._progress(revision or self._informer.revision, requested_ns, is_complete=False)
-            return self._progress(revision, requested_ns, is_complete=True)
+            with suppress(TimeoutError):
+                async with asyncio.timeout(wait_seconds(request.timeout_seconds)):
+                    await poll_until(partial(self._has_caught_up, revision), max_delay_seconds=POLL_SECONDS)
+                    revision = revision or informer.revision
+                    await informer.barrier.wait_for()  # the list of nodes may be incomplete
+                    if objects:
+                        await objects.run()
+                    else:
+                        stack.enter_context(self._track_revision(revision))
+                        await self._wait_for_nodes(revision)
+                    is_complete = True
+            progress = Realised(revision or informer.revision, is_complete)
+            if objects:
+                return objects.with_stragglers(self._with_times(progress, requested_ns, objects.done))
+            done = {node: response for node, (at, response) in self._answers.items() if at >= progress.revision}
+            stragglers = tuple(map(NodeName, sorted(self._lagging_nodes(progress.revision))))
+            return replace(self._with_times(progress, requested_ns, done), stragglers=stragglers)
 
     async def run(self) -> None:
         """Poll the nodes that clients are waiting for, until cancelled."""
@@ -116,58 +133,12 @@ class Waiter:
                         group.create_task(self._poll_nodes(nodes, max(self._wanted)))
                 self._answered.notify()  # a node may have been removed
 
-    async def _wait_for_objects(self, revision: Revision, keys: tuple[str, ...], state: _ObjectWait) -> None:
-        informer, cache, gateways = self._informer, self._informer.cache, state.gateways
-        await self._wait_revision(revision)
-        await informer.barrier.wait_for()
-        changes_announcements = any(key.partition("/")[0] in ANNOUNCEMENT_KINDS for key in keys)
-        while True:
-            async with informer.turn:
-                scope = find_scope(cache, keys)
-                gateways.find_gateways(scope.names)
-                scope = replace(scope, names=tuple(sorted(gateways.services.union(scope.names))))
-                nodes = [*map(NodeName, cache.topology.sites)] if keys or scope.names else []
-                state.unready = tuple(
-                    islice(chain(describe_unready(cache, keys), gateways.describe_unready()), MAX_REASONS)
-                )
-            may_be_announced = cache.tables.cluster_ip_adverts or cache.catalog.public.keys() & scope.names
-            if informer.publication.is_refused:
-                state.unready += (NOT_PERMITTED,) if changes_announcements and cache.advertising.specs else ()
-            elif changes_announcements or (cache.advertising.specs and may_be_announced):
-                scope = replace(scope, announcements=informer.publication.last_change)
-            if not state.unready:
-                break
-            await asyncio.sleep(POLL_SECONDS)
-        # A later revision may have brought the address that an object was waiting for.
-        services, backends = (
-            _required_sequences(each.changelog.heads, informer.revision) for each in informer.publishers
-        )
-        fanout = Fanout(self._bus, AGENT_SERVICES_AWAIT, AwaitServices(services, backends, REQUEST_SECONDS / 2, scope))
-        await state.poll.run(fanout, nodes, state.find_obstacle)
-        await self._wait_for_gateways(state)
-        await state.egress.run()
-
-    async def _wait_for_gateways(self, state: _ObjectWait) -> None:
-        await state.gateways.wait_for_replicas()
-        for node, confirmed_ns in state.gateways.confirmed.items():
-            state.done[node] = replace(state.done.get(node, ServicesInForce(True)), realised_ns=confirmed_ns)
-        while True:
-            async with self._informer.turn:
-                state.unready = tuple(islice(state.gateways.describe_unprogrammed(), MAX_REASONS))
-            if not state.unready:
-                return
-            await self._informer.progressed.wait()
-
-    async def _wait_revision(self, revision: Revision) -> Revision:
-        while True:
-            try:
-                if (now := await self._informer.catch_up()) >= revision:
-                    return revision or now
-            except Unavailable as error:
-                log.info(
-                    "failed to catch up with etcd while a client waits for a Service change, will retry: %s", error
-                )
-            await asyncio.sleep(POLL_SECONDS)
+    async def _has_caught_up(self, revision: Revision) -> bool:
+        try:
+            return await self._informer.catch_up() >= revision
+        except Unavailable as error:
+            log.info("failed to catch up with etcd while a client waits for a Service change, will retry: %s", error)
+            return False
 
     @contextmanager
     def _track_revision(self, revision: Revision) -> Iterator[None]:
@@ -207,22 +178,22 @@ class Waiter:
                 if max(self._wanted, default=revision) > revision:
                     self._wakeup.set()
 
-        services, backends = (_required_sequences(each.changelog.heads, revision) for each in self._informer.publishers)
-        request = AwaitServices(services, backends, REQUEST_SECONDS)
-        await Fanout(self._bus, AGENT_SERVICES_AWAIT, request).stream(nodes, 2 * REQUEST_SECONDS, record)
+        await _await_request(self._informer, revision, REQUEST_SECONDS).stream(nodes, 2 * REQUEST_SECONDS, record)
 
-    def _progress(self, revision: Revision, requested_ns: int, *, is_complete: bool) -> Realised:
-        done = {node: response for node, (at, response) in self._answers.items() if at >= revision}
-        stragglers = tuple(map(NodeName, sorted(self._lagging_nodes(revision))))
-        return replace(self._with_times(revision, requested_ns, done), complete=is_complete, stragglers=stragglers)
-
-    def _with_times(self, revision: Revision, requested_ns: int, done: dict[str, ServicesInForce]) -> Realised:
-        since_ns, heard_ns = self._informer.cache.recent.get(revision, (requested_ns, 0))
+    def _with_times(self, progress: Realised, requested_ns: int, done: dict[str, ServicesInForce]) -> Realised:
+        since_ns, heard_ns = self._informer.cache.recent.get(progress.revision, (requested_ns, 0))
         nodes = tuple(
             NodeRealised(NodeName(node), response.endpoints, max(response.realised_ns - since_ns, 0) / 1e6)
             for node, response in sorted(done.items())
         )
-        return Realised(revision, False, nodes, (), max(heard_ns - since_ns, 0) / 1e6)
+        return replace(progress, nodes=nodes, storing_milliseconds=max(heard_ns - since_ns, 0) / 1e6)
+
+
+def _await_request(
+    informer: Informer, revision: Revision, seconds: float, scope: ServiceScope | None = None
+) -> Fanout[AwaitServices, ServicesInForce]:
+    services, backends = (_required_sequences(each.changelog.heads, revision) for each in informer.publishers)
+    return Fanout(informer.bus, AGENT_SERVICES_AWAIT, AwaitServices(services, backends, seconds, scope))
 
 
 def _required_sequences(heads: Heads, revision: Revision) -> dict[str, Revision]:

@@ -23,7 +23,7 @@ from laboratory.command_line import cilia
 from laboratory.requests import ask
 from laboratory.wait import wait_until, wait_while
 from services.agent.features.egress.policies import EgressPolicies
-from services.loadbalancer import egress_checks
+from services.loadbalancer.egress import checks
 from tests.fakes.clock import end
 from tests.unit.model.egress.objects import KIND, manifest
 
@@ -34,7 +34,7 @@ KEY = f"{KIND}//partner"
 def _fast(monkeypatch):
     monkeypatch.setattr("services.loadbalancer.requests.require_known_kinds", AsyncMock())
     for name in ("ROUND_SECONDS", "POLL_SECONDS", "GRACE_SECONDS"):
-        monkeypatch.setattr(egress_checks, name, 0.03)
+        monkeypatch.setattr(checks, name, 0.03)
 
 
 async def join(stage, name, *, is_on=True):

@@ -10,11 +10,13 @@ Service. A change to an L2 announcement policy or a BGP object recomputes the re
 from bisect import bisect, insort
 from collections import Counter
 from collections.abc import Iterable, Iterator, Mapping
+from functools import partial
 from typing import Final, NamedTuple
 
+from msgspec.json import decode
 from msgspec.structs import replace
 
-from cilia.contracts.announcement_objects import ANNOUNCEMENT_KINDS, AnnouncementSpec
+from cilia.contracts.announcement_objects import ANNOUNCEMENT_KINDS, AdvertisementSpec, AnnouncementSpec
 from cilia.contracts.announcements import Announcements, Condition, ServiceChoice
 from cilia.contracts.ids import NodeName
 from cilia.contracts.migration import NETWORK_LABEL
@@ -22,13 +24,16 @@ from cilia.contracts.node_labels import NodeLabels, selectable_labels
 from cilia.contracts.service_objects import PoolSpec
 from cilia.contracts.services import Service
 from cilia.contracts.tables import Node
-from cilia.model.allocation.catalog import Catalog, pool_with
+from cilia.model.allocation.catalog import pool_with
 from cilia.model.allocation.index import Index, assign
 from cilia.model.allocation.networks import PodPool
 from cilia.runtime.concurrency.time_slice import Steps
 from cilia.runtime.net.spans import family_of
+from cilia.store.kvstore import Event
 from services.loadbalancer.advertising import conditions
 from services.loadbalancer.advertising.objects import LabelledPool, NodeAnnouncements, Objects
+from services.loadbalancer.tables.cache import Cache
+from services.loadbalancer.tables.hooks import FeatureTables
 
 MAX_SUBSTITUTES: Final = 3
 Group = frozenset[tuple[str, int, ServiceChoice]]
@@ -42,17 +47,18 @@ class ChangedRows(NamedTuple):
     conditions: dict[str, tuple[Condition, ...] | None]
 
 
-class AnnouncementTables:
-    """Both tables. The setters mark data as outdated, and ``settle`` recomputes it."""
+class AnnouncementTables(FeatureTables):
+    """Both tables. The setters mark data as outdated, and ``recompute`` updates it."""
 
-    def __init__(self, catalog: Catalog, services: Mapping[str, Service]) -> None:
+    def __init__(self, cache: Cache) -> None:
+        self.reported_key = cache.keys.loadbalancer + "announced"
+        super().__init__({self.reported_key: self._apply_reported})
         self.specs: dict[str, AnnouncementSpec] = {}
-        self.conditions: dict[str, tuple[Condition, ...]] = {}
         self.expected = Index[str, str, frozenset[str]]()
         """Pool and Service -> the addresses that some node should announce."""
         self.reported: dict[str, Condition] = {}
         """Pool -> the result of asking the nodes about those addresses."""
-        self._catalog, self._services = catalog, services
+        self._cache, self._catalog, self._services = cache, cache.catalog, cache.tables.services
         self._nodes: dict[str, Node] = {}
         self._labels: dict[str, NodeLabels] = {}
         self._pod_pools: dict[str, LabelledPool] = {}
@@ -67,9 +73,11 @@ class AnnouncementTables:
         self._outdated_nodes: set[str] = set()
         self._has_new_objects = self._has_new_pools = self._has_new_reports = False
 
-    def set_reported(self, reported: dict[str, Condition]) -> None:
+    def _apply_reported(self, rest: str, event: Event) -> None:
         """Record what the leader has learnt from the nodes."""
-        self.reported, self._has_new_reports = reported, True
+        if not rest:
+            self.reported = self._cache.read(event, partial(decode, type=dict[str, Condition])) or {}
+            self._has_new_reports = True
 
     def list_announcers(self) -> list[str]:
         """Return the nodes that may announce Service addresses."""
@@ -102,6 +110,18 @@ class AnnouncementTables:
         if kind in ANNOUNCEMENT_KINDS:
             assign(self.specs, key, found.spec if found and isinstance(found.spec, AnnouncementSpec) else None)
             self._has_new_objects = True
+        if kind == AdvertisementSpec.kind:
+            self._update_cluster_ips(key)
+
+    def _update_cluster_ips(self, key: str) -> None:
+        """An unreadable advertisement may list ClusterIPs, and the nodes keep its routes."""
+        spec, adverts = self.specs.get(key), self._cache.tables.cluster_ip_adverts
+        had_any = bool(adverts)
+        is_listed = spec.lists_cluster_ips if isinstance(spec, AdvertisementSpec) else key in self._catalog.damaged
+        (adverts.add if is_listed else adverts.discard)(key)
+        if had_any != bool(adverts):
+            for service in self._catalog.specs:
+                self._cache.tables.mark_dirty(service)
 
     def recompute(self, changed_services: Iterable[str]) -> Steps[ChangedRows]:
         """Bring both tables up to date."""

@@ -1,6 +1,6 @@
 """Validates a change to Services or related objects, and computes its etcd writes. No I/O."""
 
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Collection, Iterable, Iterator, Mapping
 from contextlib import suppress
 from dataclasses import dataclass, replace
 from itertools import chain
@@ -16,13 +16,13 @@ from cilia.contracts.pod_pools import PodPoolSpec
 from cilia.contracts.policies import ChangeAction, PolicyChange
 from cilia.contracts.protocols import protocol_name
 from cilia.contracts.redirects import RedirectSpec
-from cilia.contracts.service_objects import AnySpec, PoolSpec, ServiceObject, ServiceSpec
+from cilia.contracts.service_objects import AnySpec, ServiceObject, ServiceSpec
 from cilia.contracts.services import Service
 from cilia.contracts.tables import Pool
 from cilia.model.allocation.allocator import allocate
 from cilia.model.allocation.catalog import key_of, service_of
 from cilia.model.allocation.draft import Draft
-from cilia.model.allocation.errors import BadObject, NoCapacity, ObjectMissing, ValueTaken
+from cilia.model.allocation.errors import NoCapacity, ObjectMissing, ValueTaken
 from cilia.model.allocation.index import assign
 from cilia.model.allocation.networks import Networks
 from cilia.model.allocation.pod_pools import PoolConflict
@@ -32,10 +32,6 @@ from cilia.store.replica.origins import OtherOrigin
 from services.loadbalancer.changes.admission import admit, slices_after
 from services.loadbalancer.changes.warnings import MAX_WARNINGS, warnings_of
 from services.loadbalancer.config import Config
-from services.loadbalancer.egress.admission import admit_egress
-from services.loadbalancer.egress.collisions import check_egress_addresses, list_egress_addresses
-from services.loadbalancer.gateways.warnings import warn_about_change
-from services.loadbalancer.state.placements import GATEWAY_AUTHOR, read_placement
 from services.loadbalancer.state.readers import gateway_object, to_row, with_age
 from services.loadbalancer.state.records import LoadBalancerKeys
 from services.loadbalancer.tables.cache import Cache
@@ -66,6 +62,12 @@ class Plan:
     warnings: tuple[str, ...] = ()
 
 
+def require_enabled(cache: Cache, keys: Collection[str]) -> None:
+    """Raise BadObject if a request would store an object of a feature that is off."""
+    for feature in cache.admissions:
+        feature.require_enabled(keys)
+
+
 def plan_objects(
     config: Config,
     desired: Mapping[str, ServiceObject | None],
@@ -86,11 +88,9 @@ def plan_objects(
     catalog, keys = cache.catalog, LoadBalancerKeys(config.cluster)
     desired = {key: new and _aged(new, catalog.objects.get(key)) for key, new in desired.items()}
     changes = tuple(_change_of(cache, key, new, author) for key, new in desired.items())
-    if cache.tables.placements and any(key.startswith(PoolSpec.kind) for key in desired):
-        # The leader would delete these Services later, but their addresses block the pool's change.
-        removed = cache.tables.placements.keys() & (yield from cache.gateways.find_removed(desired))
-        orphans = sorted(set(map(key_of, removed)) - desired.keys())
-        changes += tuple(_change_of(cache, key, None, GATEWAY_AUTHOR) for key in orphans)
+    for feature in cache.admissions:
+        orphans = yield from feature.find_orphans(desired)
+        changes += tuple(_change_of(cache, key, None, owner) for key, owner in orphans.items())
         desired = {**desired, **dict.fromkeys(orphans)}
     created = sum(each.action is ChangeAction.CREATED for each in changes)
     if created and (count := len(catalog.objects) + created) > MAX_OBJECTS:
@@ -102,13 +102,13 @@ def plan_objects(
     yield from allocate(
         draft, specs, max_pending=min(config.etcd.max_txn_ops - OVERHEAD - 2 * len(changed), MAX_SERVED)
     )
-    yield from check_egress_addresses(cache.egress, draft, specs)
+    for feature in cache.admissions:
+        yield from feature.check_addresses(draft, specs)
     forecast = yield from admit(cache, draft, specs)
     warnings = yield from admit_pod_pools(cache, draft, specs)
-    warnings += (yield from admit_egress(cache.egress, desired))[:MAX_WARNINGS]
     warnings += yield from warnings_of(cache, draft, [each for each in desired.values() if each])
-    if not is_imported(author) and author != GATEWAY_AUTHOR:
-        warnings += yield from warn_about_change(cache.gateways, desired)
+    for feature in cache.admissions:
+        warnings += yield from feature.admit(desired, author)
     if dry_run:
         warnings += yield from find_cuts(cache, draft, specs)
     writes: dict[str, Struct | None] = {
@@ -131,14 +131,9 @@ def _change_of(cache: Cache, key: str, new: ServiceObject | None, author: str) -
     old = catalog.objects.get(key)
     if old and is_imported(old.author) != is_imported(author):
         raise OtherOrigin(key, old.author)
-    if (
-        old
-        and old.author == GATEWAY_AUTHOR != author
-        and (placed := read_placement(old))
-        and (new or placed.nodes or key.partition("/")[2] in cache.gateways.workloads)
-        and (new and new.document) != old.document
-    ):
-        raise BadObject("", "keys", key, "belongs to a gateway; change or delete its Gateway or Ingress instead")
+    if old:
+        for feature in cache.admissions:
+            feature.check_author(old, new, author)
     before, is_there = old.document if old else "", old is not None or key in catalog.damaged
     if new is None:
         if not is_there:
@@ -265,7 +260,7 @@ def admit_pod_pools(cache: Cache, draft: Draft, changed: Mapping[str, AnySpec | 
             if row and row.binding and row.binding.is_retired:
                 warnings.append(f"pod pool {key} takes no new pods, and stays until the nodes have returned its blocks")
             elif row:
-                taken = chain(_service_addresses(draft), _floating_addresses(cache, changed))
+                taken = chain(_service_addresses(draft), *(each.list_reserved(changed) for each in cache.admissions))
                 yield from _check_addresses(taken, prefix + name, row, rows.get(key))
             assign(rows, key, row)
     return tuple(warnings)
@@ -278,12 +273,6 @@ def _check_addresses(taken: Iterable[tuple[str, Span]], key: str, row: Pool, old
             if span.overlaps(used):
                 raise ValueTaken(key, f"spec.ipv{span.family}.cidrs", cidr, f"overlaps {user}")
         yield
-
-
-def _floating_addresses(cache: Cache, changed: Mapping[str, AnySpec | None]) -> Iterator[tuple[str, Span]]:
-    for each in list_egress_addresses(cache.egress, changed):
-        if each.group.is_floating:
-            yield f"the floating address {each.address} of {each.user}", Span.of(each.address)
 
 
 def _service_addresses(draft: Draft) -> Iterator[tuple[str, Span]]:

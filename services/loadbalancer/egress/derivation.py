@@ -6,10 +6,11 @@ A policy's row changes only with the policy or with one of its gateways.
 
 import zlib
 from collections.abc import Callable
+from functools import partial
 from typing import Final, NamedTuple, cast
 
 from msgspec import Struct
-from msgspec.json import encode
+from msgspec.json import decode, encode
 from msgspec.structs import replace
 
 from cilia.contracts.announcements import Condition, selects
@@ -18,10 +19,12 @@ from cilia.contracts.names import display_key
 from cilia.contracts.node_labels import NodeLabels, selectable_labels
 from cilia.contracts.service_objects import ServiceObject
 from cilia.contracts.tables import Node
-from cilia.model.allocation.catalog import Catalog
 from cilia.model.allocation.index import assign
 from cilia.model.egress.gateways import choose_nodes, with_nodes
 from cilia.runtime.concurrency.time_slice import Steps
+from cilia.store.kvstore import Event
+from services.loadbalancer.tables.cache import Cache
+from services.loadbalancer.tables.hooks import FeatureTables
 
 KEY_PREFIX: Final = f"{EgressPolicySpec.kind}//"
 PENDING: Final = Condition("Ready", False, "Pending", "its gateways have not confirmed it yet")
@@ -48,7 +51,7 @@ class ChangedRows(NamedTuple):
     conditions: dict[str, tuple[Condition, ...] | None]
 
 
-class EgressTables:
+class EgressTables(FeatureTables):
     """The setters mark data as outdated, and ``recompute`` brings the rows up to date.
 
     Attributes:
@@ -59,17 +62,18 @@ class EgressTables:
         disabled_nodes: The nodes whose agents enforce no egress gateway policies.
     """
 
-    def __init__(self, catalog: Catalog, *, is_enabled: bool) -> None:
+    def __init__(self, cache: Cache, *, is_enabled: bool) -> None:
+        self.reports_prefix = cache.keys.loadbalancer + "egress-reports/"
+        super().__init__({self.reports_prefix: self._apply_report})
         self.is_enabled = self.is_used = is_enabled
         self.parsed: dict[str, EgressPolicy] = {}
         self.rows: dict[str, EgressPolicy] = {}
         self.digests: dict[str, int] = {}
         self.reports: dict[str, PolicyReport] = {}
-        self.conditions: dict[str, tuple[Condition, ...]] = {}
         self.matching: dict[str, set[str]] = {}
         self.disabled_nodes: set[str] = set()
         self.node_rows: dict[str, EgressNode] = {}
-        self._catalog = catalog
+        self._cache, self._catalog = cache, cache.catalog
         self._nodes: dict[str, Node] = {}
         self._labels: dict[str, NodeLabels] = {}
         self._gateways: dict[str, tuple[GatewayNode, ...]] = {}
@@ -79,8 +83,8 @@ class EgressTables:
         self._outdated_policies: set[str] = set()
 
     def set_node(self, name: str, node: Node | None) -> None:
-        """Record a changed node."""
-        old = self._nodes.get(name)
+        """Record a changed node. One that runs Cilium has no agent, and does not count."""
+        old, node = self._nodes.get(name), None if node and node.runs_cilium else node
         assign(self._nodes, name, node)
         (self.disabled_nodes.add if node and not node.has_egress_gateway else self.disabled_nodes.discard)(name)
         if node and node.has_egress_gateway:
@@ -94,9 +98,9 @@ class EgressTables:
         if self.is_used:
             self._outdated_nodes.add(name)
 
-    def set_report(self, name: str, report: PolicyReport | None) -> None:
+    def _apply_report(self, name: str, event: Event) -> None:
         """Record what the leader has found out about a policy."""
-        assign(self.reports, name, report)
+        assign(self.reports, name, self._cache.read(event, partial(decode, type=PolicyReport)))
         self._outdated_policies.add(name)
 
     def on_object_change(self, key: str) -> None:

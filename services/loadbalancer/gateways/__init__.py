@@ -1,1 +1,1 @@
-"""Derives the tables of gateways from the stored objects, and publishes them."""
+"""Resolves Gateways and Ingresses, places their replicas, and checks what those serve."""

@@ -5,30 +5,43 @@ the loadbalancer therefore derive the same rows for a revision.
 """
 
 from collections.abc import Iterator, Mapping
-from typing import Final
+from functools import partial
+from typing import Final, NamedTuple
 
+from msgspec.json import decode
 from msgspec.structs import replace
 
 from cilia.contracts.gateway_routes import GatewayRoute
-from cilia.contracts.gateway_secrets import MISSING, SecretAccess, SecretCheck
+from cilia.contracts.gateway_secrets import MISSING, SecretAccess, SecretCheck, access_keys, check_keys
 from cilia.contracts.gateways import GatewayKey, GatewayListener, GatewayObjectStatus, GatewayPart, GatewayWorkload
 from cilia.contracts.kinds import KINDS, kind_of
 from cilia.contracts.service_objects import ServiceObject, ServiceSpec
 from cilia.contracts.services import ServiceType
-from cilia.model.allocation.catalog import Catalog, key_of
+from cilia.model.allocation.catalog import key_of
 from cilia.model.allocation.index import Index, assign
 from cilia.model.gateway.facts import read_ports
 from cilia.model.gateway.inputs import Changes, GatewaySettings, SecretFacts, ServiceFacts, Serving
 from cilia.model.gateway.resolver import Resolver
 from cilia.runtime.concurrency.time_slice import Steps
+from cilia.store.kvstore import Event
 from services.loadbalancer.gateways.reports import Report, digest_of
 from services.loadbalancer.gateways.statuses import describe_problems, describe_unprogrammed, with_pending
 from services.loadbalancer.state.readers import gateway_object
+from services.loadbalancer.tables.cache import Cache
+from services.loadbalancer.tables.hooks import FeatureTables
 
 GATEWAY_KINDS: Final = frozenset(name for name, kind in KINDS.items() if kind.feature)
 
 
-class GatewayTables:
+class RecordKeys(NamedTuple):
+    """The etcd keys and prefixes of the records that the leader writes."""
+
+    reports: str
+    settings: str
+    access: str
+
+
+class GatewayTables(FeatureTables):
     """The rows of gateways at one revision.
 
     Attributes:
@@ -38,10 +51,22 @@ class GatewayTables:
         backends: For each Service, the number of routes to it on each gateway.
         access: The stored records of the gateways' secrets; None if one is unreadable.
         problems: The first problem of each object that has one.
+        refused_services: On the leader, why the Services of some gateways cannot be stored.
     """
 
-    def __init__(self, catalog: Catalog, settings: GatewaySettings) -> None:
-        self._catalog = catalog
+    def __init__(self, cache: Cache, settings: GatewaySettings) -> None:
+        own = cache.keys.loadbalancer
+        self.keys = RecordKeys(own + "gateway-reports/", own + "gateway-settings", access_keys(cache.keys))
+        super().__init__(
+            {
+                self.keys.reports: self._apply_report,
+                self.keys.settings: self._apply_settings,
+                self.keys.access: self._apply_access,
+                check_keys(cache.keys): self._apply_check,
+            }
+        )
+        self.cache, self._catalog = cache, cache.catalog
+        self.refused_services: dict[str, str] = {}
         self.own_settings = self._settings = settings
         self.stored_settings: GatewaySettings | None = None
         self._resolver = self._make_resolver()
@@ -82,13 +107,24 @@ class GatewayTables:
         if self._depends_on(key):
             self._changed_objects.add(key)
 
-    def set_check(self, secret: str, check: SecretCheck | None) -> None:
-        """Store or delete (None) the state of a secret."""
-        assign(self.checks, secret, check)
+    def _apply_report(self, gateway: str, event: Event) -> None:
+        self._set_report(gateway, self.cache.read(event, partial(decode, type=Report)))
+
+    def _apply_settings(self, rest: str, event: Event) -> None:
+        if not rest:
+            self.stored_settings = self.cache.read(event, partial(decode, type=GatewaySettings))
+
+    def _apply_access(self, gateway: str, event: Event) -> None:
+        self.access[gateway] = self.cache.read(event, partial(decode, type=SecretAccess))
+        if event.removed:
+            del self.access[gateway]
+
+    def _apply_check(self, secret: str, event: Event) -> None:
+        assign(self.checks, secret, self.cache.read(event, partial(decode, type=SecretCheck)))
         self._resolver.set_secret(secret, self._find_secret(secret))
         self._changed_gateways.update(self.readers[secret])
 
-    def set_report(self, gateway: str, report: Report | None) -> None:
+    def _set_report(self, gateway: str, report: Report | None) -> None:
         """Store or delete (None) the report about a gateway's replicas."""
         assign(self.reports, gateway, report)
         serving = Serving(report.is_programmed, report.obstacle, report.refused) if report else None
@@ -158,7 +194,7 @@ class GatewayTables:
         self._resolved = Changes(dict.fromkeys(self.parts), dict.fromkeys(self.workloads), dict.fromkeys(self.statuses))
         self._changed_objects.update(filter(self._depends_on, self._catalog.objects))
         for gateway, report in self.reports.items():
-            self.set_report(gateway, report)
+            self._set_report(gateway, report)
 
     def _depends_on(self, key: str) -> bool:
         kind, _, name = key.partition("/")

@@ -1,8 +1,8 @@
-"""Publishes the three tables of gateways, once NATS permits them."""
+"""Publishes the three tables of gateways, and tells the leader's loops about changes."""
 
 import asyncio
 from collections import deque
-from typing import Final, TypeVar
+from typing import Any, Final, TypeVar
 
 from nats.aio.msg import Msg
 
@@ -12,22 +12,21 @@ from cilia.contracts.principals import Role
 from cilia.contracts.recovery import Checkpoint
 from cilia.contracts.tables import Table
 from cilia.model.gateway import inputs
-from cilia.runtime.concurrency.notify import Broadcast, Signal
+from cilia.runtime.concurrency.notify import Broadcast, Signal, Wakeup
 from cilia.store.kvstore import Changes, Reset
 from cilia.store.replica.barrier import Barrier
-from cilia.store.replica.informer import commit_step
-from cilia.store.replica.optional_tables import OptionalTables
 from cilia.table.publisher import TablePublisher
+from services.loadbalancer.gateways.derivation import GatewayTables
+from services.loadbalancer.tables.derivation import ChangedRows
 
 K = TypeVar("K")
 V = TypeVar("V")
 
-GATEWAYS_NOT_PERMITTED: Final = "gateways have no effect until 'cilia pki init' updates the NATS permissions"
 RECENT_STEPS: Final = 4096
 _USER_INBOXES: Final = (f"_INBOX.{Role.ADMIN}.", f"_INBOX.{Role.OBSERVER}.")
 
 
-class _RecoveryGate:
+class RecoveryGate:
     """Withholds the tables from components too, which would remove workloads that etcd lacks."""
 
     def __init__(self, barrier: Barrier) -> None:
@@ -63,31 +62,33 @@ class _QuietPublisher(TablePublisher[K, V]):
         await super().beacon()
 
 
-class GatewayPublisher(OptionalTables):
-    """The publishers.
+class GatewayPublisher:
+    """The publishers, and the signals that wake the leader's loops.
 
     Attributes:
+        tables: The publishers of the parts, the workloads and the statuses.
         reconfigured: Emits the ID of each gateway whose configuration or replicas have changed.
+        records_due: Set when the leader's records about gateways may be outdated.
     """
 
-    def __init__(self, bus: Bus, barrier: Barrier) -> None:
+    def __init__(self, bus: Bus) -> None:
         self._used = asyncio.Event()
         self._parts = _QuietPublisher(bus, GATEWAYS, self._used)
-        self._workloads = _QuietPublisher(bus, GATEWAY_WORKLOADS, self._used)
-        self._statuses = _QuietPublisher(bus, GATEWAY_STATUS, self._used)
-        super().__init__(bus, self._parts, self._workloads, self._statuses)
-        self.guard(_RecoveryGate(barrier))
-        self.workloads_changed, self.reconfigured = Broadcast(), Signal[[str]]()
+        self.tables: tuple[TablePublisher[Any, Any], ...] = (
+            self._parts,
+            _QuietPublisher(bus, GATEWAY_WORKLOADS, self._used),
+            _QuietPublisher(bus, GATEWAY_STATUS, self._used),
+        )
+        self.workloads_changed, self.reconfigured, self.records_due = Broadcast(), Signal[[str]](), Wakeup()
         self._recent: deque[tuple[range, set[str]]] = deque()
         self._recent_after = 0
 
-    def commit(self, changed: inputs.Changes, step: Reset | Changes, epoch: int, *, is_used: bool) -> None:
-        """Commit the rows that one step of etcd changed."""
-        if is_used:
+    def note_changes(
+        self, step: Reset | Changes, tables: GatewayTables, changed: inputs.Changes, services: ChangedRows
+    ) -> None:
+        """Note what one step of etcd changed. The woken loops get the turn after its commit."""
+        if tables.is_used:
             self._used.set()
-        commit_step(self._parts, changed.parts, step, epoch)
-        commit_step(self._workloads, changed.workloads, step, epoch)
-        commit_step(self._statuses, changed.statuses, step, epoch)
         gateways = {key.gateway for key in changed.parts}
         if isinstance(step, Reset):
             self._recent, self._recent_after = deque(), step.revision
@@ -97,8 +98,18 @@ class GatewayPublisher(OptionalTables):
                 self._recent_after = self._recent.popleft()[0][-1]
         if changed.workloads or isinstance(step, Reset):
             self.workloads_changed.notify()
+        if tables.workloads:
+            named = {*services.services, *(key.service for key in services.backends)}
+            gateways = gateways | (tables.workloads.keys() & named)
         for gateway in gateways:
             self.reconfigured.emit(gateway)
+        if (
+            isinstance(step, Reset)
+            or changed.workloads
+            or (tables.is_used and not tables.stored_settings)
+            or any(event.key.startswith(tables.keys) for event in step.events)
+        ):
+            self.records_due.set()
 
     def sequence_of(self, gateway: str) -> int:
         """Return the sequence from which on a gateway's configuration is as it is now."""

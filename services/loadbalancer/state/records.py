@@ -2,7 +2,6 @@
 
 from msgspec import Struct
 
-from cilia.contracts.gateway_secrets import access_keys
 from cilia.contracts.keys import Keys
 
 
@@ -13,12 +12,7 @@ class LoadBalancerKeys(Keys):
         super().__init__(cluster)
         self.head = self.loadbalancer + "head"
         self.precedence = self.loadbalancer + "precedence"
-        self.announced = self.loadbalancer + "announced"
         self.marks = self.loadbalancer + "marks/"
-        self.egress_reports = self.loadbalancer + "egress-reports/"
-        self.gateway_reports = self.loadbalancer + "gateway-reports/"
-        self.gateway_settings = self.loadbalancer + "gateway-settings"
-        self.gateway_records = self.gateway_reports, self.gateway_settings, access_keys(self)
 
     def mark(self, service: str, tag: str) -> str:
         """Key of a backend's mark."""

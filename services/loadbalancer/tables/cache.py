@@ -1,5 +1,7 @@
 """Caches etcd's load-balancing data, and derives the Services and backends that agents receive.
 
+Features attach their own tables, which then get the changes too (:mod:`.hooks`).
+
 A value that cannot be decoded is treated as missing, even if this replica saw a valid version
 earlier. Otherwise, replicas that started at different times would disagree. The affected Service is
 then published as *frozen*, which makes each node keep the version that it already has.
@@ -10,11 +12,9 @@ from functools import partial
 from ipaddress import ip_interface
 from typing import Final, TypeVar
 
-from msgspec.json import Decoder, decode
+from msgspec.json import Decoder
 
-from cilia.contracts.announcement_objects import AdvertisementSpec
 from cilia.contracts.announcements import Condition
-from cilia.contracts.gateway_secrets import SecretAccess, SecretCheck, access_keys, check_keys
 from cilia.contracts.mesh import Membership, Remote
 from cilia.contracts.node_addresses import API_SERVICE, CriterionKind, held_keys
 from cilia.contracts.node_labels import NodeLabels
@@ -28,16 +28,11 @@ from cilia.model.allocation.index import assign
 from cilia.model.allocation.networks import PodPool
 from cilia.model.allocation.pod_pools import AddressSpace
 from cilia.model.allocation.records import Claim, Mark
-from cilia.model.gateway.inputs import GatewaySettings
 from cilia.model.policy.language.cluster_policy import KCNP
 from cilia.runtime.concurrency.time_slice import Steps
 from cilia.runtime.net.spans import Span, ip_to_int
 from cilia.store.kvstore import Event, Record
 from cilia.store.replica.unreadable import Unreadable
-from services.loadbalancer.advertising.derivation import AnnouncementTables
-from services.loadbalancer.egress.derivation import EgressTables, PolicyReport
-from services.loadbalancer.gateways.derivation import GatewayTables
-from services.loadbalancer.gateways.reports import Report
 from services.loadbalancer.state.pods import Pods, read_terms
 from services.loadbalancer.state.readers import read_allocation, read_endpoint, read_object
 from services.loadbalancer.state.records import LatestChange, LoadBalancerKeys
@@ -46,13 +41,13 @@ from services.loadbalancer.state.topology import NodeLocation, Topology
 from services.loadbalancer.tables.conditions import pod_pool_condition
 from services.loadbalancer.tables.derivation import ChangedRows, ServiceTables
 from services.loadbalancer.tables.dns_capture import has_domain_names
+from services.loadbalancer.tables.hooks import Admission, FeatureTables, Fold
 from services.loadbalancer.tables.members import checked_address
 
 T = TypeVar("T")
 
 RECENT_CHANGES: Final = 1024
 _HEAD_DECODER: Final = Decoder(LatestChange)
-_REPORTED_DECODER: Final = Decoder(dict[str, Condition])
 _MARK_DECODER: Final = Decoder(Mark)
 _REMOTE_DECODER: Final = Decoder(Remote)
 _NODE_DECODER: Final = Decoder(Node)
@@ -66,17 +61,12 @@ class Cache:
         recent: By revision, the Unix times in ns at which a change was accepted and received here.
         heard_ns: The time at which the events being applied arrived; 0 if unknown.
         precedence: The revision of the key that makes other changes wait; 0 if it does not exist.
+        folds: The etcd prefixes to watch, including those of the features.
     """
 
-    def __init__(
-        self, keys: LoadBalancerKeys, settings: GatewaySettings | None = None, *, has_egress: bool = False
-    ) -> None:
-        self.unreadable = Unreadable()
-        self.refused_services: dict[str, str] = {}
-        """On the leader: for each gateway whose Service cannot be stored, the reason."""
-        self._keys, self._settings = keys, settings or GatewaySettings()
-        self._has_egress = has_egress
-        self._folds: dict[str, Callable[[str, Event], None]] = {
+    def __init__(self, keys: LoadBalancerKeys) -> None:
+        self.keys, self.unreadable = keys, Unreadable()
+        self._own_folds: dict[str, Fold] = {
             keys.endpoints: self._apply_pod,
             keys.identities: self._apply_identity,
             **dict.fromkeys(keys.object_prefixes("loadbalancer"), self._apply_object),
@@ -85,7 +75,6 @@ class Cache:
             keys.marks: self._apply_override,
             keys.head: self._apply_latest_change,
             keys.precedence: self._apply_precedence,
-            keys.announced: self._apply_reported,
             keys.nodes: self._apply_node,
             keys.node_labels: self._apply_node_labels,
             f"{held_keys(keys)}{CriterionKind.LISTED_SERVER}/": self._apply_api_server,
@@ -94,26 +83,20 @@ class Cache:
             keys.remote_backends: self._apply_shared_backend,
             keys.remotes: self._apply_remote,
             keys.standings: self._apply_remote_status,
-            keys.egress_reports: self._apply_egress_report,
-            keys.gateway_reports: self._apply_gateway_report,
-            keys.gateway_settings: self._apply_gateway_settings,
-            access_keys(keys): self._apply_secret_access,
-            check_keys(keys): self._apply_secret_check,
         }
         self._of_addresses = (keys.allocations, keys.nodes, keys.pools, keys.services + RedirectSpec.kind)
         self._of_pod_pools = (keys.pools, keys.remotes, keys.services + PodPoolSpec.kind)
-        self.prefixes = tuple(self._folds)
         self.clear()
 
     def clear(self) -> None:
-        """Discard all state before a full reload from etcd."""
+        """Discard all state, and detach the features, before a full reload from etcd."""
         self.unreadable.clear()
         self.catalog, self.pods, self.topology, self.remotes = Catalog(), Pods(), Topology(), RemoteBackends()
         self.tables = ServiceTables(self.catalog, self.pods, self.topology, self.remotes)
         self.candidates = Candidates(self.tables.find_serving_nodes)
-        self.advertising = AnnouncementTables(self.catalog, self.tables.services)
-        self.gateways = GatewayTables(self.catalog, self._settings)
-        self.egress = EgressTables(self.catalog, is_enabled=self._has_egress)
+        self.features: list[FeatureTables] = []
+        self.admissions: list[Admission] = []
+        self.folds = dict(self._own_folds)
         self.pod_pools: dict[str, PodPool] = {}
         self._memberships: dict[str, Membership] = {}
         self.head, self.precedence = LatestChange(), 0
@@ -121,20 +104,28 @@ class Cache:
         self.recent: dict[int, tuple[int, int]] = {}
         self.heard_ns = 0
 
+    def attach(self, tables: FeatureTables, admission: Admission | None = None) -> None:
+        """Add a feature's empty tables to the empty cache, and its checks to the changes."""
+        self.features.append(tables)
+        self.folds |= tables.folds
+        if admission:
+            self.admissions.append(admission)
+
     def apply_events(self, events: Iterable[Event]) -> Steps[ChangedRows]:
         """Apply etcd events, and return their combined effect on the tables."""
         moves_addresses = moves_pod_pools = False
         for event in events:
             moves_addresses |= event.key.startswith(self._of_addresses)
             moves_pod_pools |= event.key.startswith(self._of_pod_pools)
-            for prefix, fold in self._folds.items():
+            for prefix, fold in self.folds.items():
                 if event.key.startswith(prefix):
                     fold(event.key.removeprefix(prefix), event)
                     break
             yield
         if moves_addresses:
             yield from self._suspend_redirects()
-            yield from self.egress.find_conflicts(self._owner_of)
+            for feature in self.features:
+                yield from feature.find_conflicts(self._owner_of)
         if moves_pod_pools:
             space = self.address_space
             for spec in self.catalog.pod_pools.values():
@@ -149,7 +140,8 @@ class Cache:
     @property
     def conditions(self) -> dict[str, tuple[Condition, ...]]:
         """The conditions of all objects that have any, by key."""
-        return self.advertising.conditions | self.tables.conditions.rows | self.egress.conditions
+        groups = (self.tables.conditions.rows, *(feature.conditions for feature in self.features))
+        return {key: row for rows in groups for key, row in rows.items()}
 
     @property
     def address_space(self) -> AddressSpace:
@@ -179,42 +171,30 @@ class Cache:
             owners.append(f"node {node}")
         return min(owners, default="")
 
-    def _read(self, event: Event, read: Callable[[bytes], T]) -> T | None:
+    def read(self, event: Event, read: Callable[[bytes], T]) -> T | None:
+        """Decode an event's value. Return None if it is removed or unreadable."""
         return self.unreadable.guard(event.key, lambda: None if event.removed else read(event.record.value), None)
 
     def _apply_pod(self, key: str, event: Event) -> None:
-        row = self._read(event, read_endpoint)
+        row = self.read(event, read_endpoint)
         new = (row, event.revision) if row else None
         self.tables.update_pod(self.pods.set_pod(key, new), new)
 
     def _apply_identity(self, number: str, event: Event) -> None:
         if number.isdecimal():
-            self.tables.outdated.update(self.pods.set_identity(int(number), self._read(event, read_terms)))
+            self.tables.outdated.update(self.pods.set_identity(int(number), self.read(event, read_terms)))
 
     def _apply_object(self, _: str, event: Event) -> None:
-        key = self._keys.object_key(event.key)
-        found = self._read(event, partial(read_object, key))
+        key = self.keys.object_key(event.key)
+        found = self.read(event, partial(read_object, key))
         (self.catalog.damaged.discard if found or event.removed else self.catalog.damaged.add)(key)
         self.tables.outdated.update(self.catalog.set_object(key, found))
-        self.advertising.on_object_change(key)
-        self.gateways.on_object_change(key)
-        self.egress.on_object_change(key)
+        for feature in self.features:
+            feature.on_object_change(key)
         if found is None:
             self.tables.conditions.set(key, None)
         if key.startswith(PoolSpec.kind):
             for service in self.catalog.public:
-                self.tables.mark_dirty(service)
-        elif key.startswith(AdvertisementSpec.kind):
-            self._apply_advertisement(key, found.spec if found else None)
-
-    def _apply_advertisement(self, key: str, spec: object) -> None:
-        """An unreadable advertisement may list ClusterIPs, and the nodes keep its routes."""
-        adverts = self.tables.cluster_ip_adverts
-        had_any = bool(adverts)
-        is_listed = spec.lists_cluster_ips if isinstance(spec, AdvertisementSpec) else key in self.catalog.damaged
-        (adverts.add if is_listed else adverts.discard)(key)
-        if had_any != bool(adverts):
-            for service in self.catalog.specs:
                 self.tables.mark_dirty(service)
 
     def _apply_cluster_policy(self, name: str, event: Event) -> None:
@@ -227,14 +207,15 @@ class Cache:
 
     def _apply_allocation(self, service: str, event: Event) -> None:
         was_public = service in self.catalog.public
-        self.catalog.set_allocation(service, self._read(event, read_allocation))
+        self.catalog.set_allocation(service, self.read(event, read_allocation))
         self.candidates.version += was_public or service in self.catalog.public  # it may free a node's port
-        self.gateways.on_object_change(key_of(service))
+        for feature in self.features:
+            feature.on_object_change(key_of(service))
         self.tables.outdated.add(service)
 
     def _apply_override(self, key: str, event: Event) -> None:
         *names, tag = key.split("/", 2)
-        service, mark = "/".join(names), self._read(event, _MARK_DECODER.decode)
+        service, mark = "/".join(names), self.read(event, _MARK_DECODER.decode)
         self.catalog.marks.set(service, tag, (mark, event.revision) if mark else None)
         if address := checked_address(tag):
             self.tables.mark_dirty(service, (address,))
@@ -243,7 +224,7 @@ class Cache:
 
     def _apply_latest_change(self, rest: str, event: Event) -> None:
         if not rest:
-            self.head = self._read(event, _HEAD_DECODER.decode) or LatestChange()
+            self.head = self.read(event, _HEAD_DECODER.decode) or LatestChange()
             self.head_record = None if event.removed else event.record
             self.recent[event.revision] = self.head.accepted_ns, self.heard_ns
             if len(self.recent) > RECENT_CHANGES:
@@ -253,67 +234,46 @@ class Cache:
         if not rest:
             self.precedence = 0 if event.removed else event.revision
 
-    def _apply_reported(self, rest: str, event: Event) -> None:
-        if not rest:
-            self.advertising.set_reported(self._read(event, _REPORTED_DECODER.decode) or {})
-
-    def _apply_egress_report(self, policy: str, event: Event) -> None:
-        self.egress.set_report(policy, self._read(event, partial(decode, type=PolicyReport)))
-
-    def _apply_gateway_report(self, gateway: str, event: Event) -> None:
-        self.gateways.set_report(gateway, self._read(event, partial(decode, type=Report)))
-
-    def _apply_gateway_settings(self, rest: str, event: Event) -> None:
-        if not rest:
-            self.gateways.stored_settings = self._read(event, partial(decode, type=GatewaySettings))
-
-    def _apply_secret_access(self, gateway: str, event: Event) -> None:
-        self.gateways.access[gateway] = self._read(event, partial(decode, type=SecretAccess))
-        if event.removed:
-            del self.gateways.access[gateway]
-
-    def _apply_secret_check(self, secret: str, event: Event) -> None:
-        self.gateways.set_check(secret, self._read(event, partial(decode, type=SecretCheck)))
-
     def _apply_node(self, node: str, event: Event) -> None:
-        site = self._read(event, NodeLocation.read)
+        site = self.read(event, NodeLocation.read)
         row = _NODE_DECODER.decode(event.record.value) if site else None
-        self.advertising.set_node(node, row)
+        for feature in self.features:
+            feature.set_node(node, row)
         if row and row.runs_cilium:  # it has no agent that could check, serve or confirm anything
             site, row = None, None
-        self.egress.set_node(node, row)
         self.candidates.set_node(node, row)
         self.tables.touch_spans(self.topology.update(node, site, is_stale=node in self.topology.stale))
 
     def _apply_node_labels(self, node: str, event: Event) -> None:
-        labels = self._read(event, _NODE_LABELS_DECODER.decode)
-        self.advertising.set_labels(node, labels)
-        self.egress.set_labels(node, labels)
+        labels = self.read(event, _NODE_LABELS_DECODER.decode)
+        for feature in self.features:
+            feature.set_labels(node, labels)
         self.candidates.set_labels(node, labels)
 
     def _apply_api_server(self, prefix: str, event: Event) -> None:
-        assign(self.tables.api_servers, prefix, self._read(event, lambda _: str(ip_interface(prefix).ip)))
+        assign(self.tables.api_servers, prefix, self.read(event, lambda _: str(ip_interface(prefix).ip)))
         self.tables.outdated.add(API_SERVICE)
 
     def _apply_staleness(self, node: str, event: Event) -> None:
         self.tables.touch_spans(self.topology.update(node, self.topology.sites.get(node), is_stale=not event.removed))
 
     def _apply_pod_pool(self, name: str, event: Event) -> None:
-        assign(self.pod_pools, name, self._read(event, PodPool.read))
-        self.advertising.set_pod_pool(name, self.pod_pools.get(name))
+        assign(self.pod_pools, name, self.read(event, PodPool.read))
+        for feature in self.features:
+            feature.set_pod_pool(name, self.pod_pools.get(name))
 
     def _apply_remote(self, cluster: str, event: Event) -> None:
-        remote = self._read(event, _REMOTE_DECODER.decode)
+        remote = self.read(event, _REMOTE_DECODER.decode)
         assign(self._memberships, cluster, remote.membership if remote else None)
 
     def _apply_shared_backend(self, key: str, event: Event) -> None:
         cluster, _, rest = key.partition("/")
         service, _, address = rest.rpartition("/")
-        old, new = self.remotes.backends[service].get((cluster, address)), self._read(event, partial(read_shared, key))
+        old, new = self.remotes.backends[service].get((cluster, address)), self.read(event, partial(read_shared, key))
         self.remotes.backends.set(service, (cluster, address), new)
         self.tables.move_shared(service, cluster, old, new)
 
     def _apply_remote_status(self, cluster: str, event: Event) -> None:
-        if bool(self._read(event, read_draining)) != (cluster in self.remotes.draining):
+        if bool(self.read(event, read_draining)) != (cluster in self.remotes.draining):
             self.remotes.draining ^= {cluster}
             self.tables.mark_cluster_dirty(cluster)

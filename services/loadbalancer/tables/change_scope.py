@@ -2,7 +2,6 @@
 
 from collections.abc import Collection, Iterator
 
-from cilia.contracts.announcement_objects import L2PolicySpec
 from cilia.contracts.loadbalancer import ServiceScope
 from cilia.contracts.names import display_key
 from cilia.contracts.pod_pools import PodPoolSpec
@@ -15,7 +14,7 @@ from services.loadbalancer.tables.cache import Cache
 
 def find_scope(cache: Cache, keys: Collection[str]) -> ServiceScope:
     """Return the scope of some stored or deleted objects."""
-    names, l2_policies, pod_pools = set[str](), list[str](), list[str]()
+    names, pod_pools = set[str](), list[str]()
     for key in keys:
         kind, namespace, name = (*key.split("/", 2), "", "")[:3]
         stored = cache.catalog.objects.get(key)
@@ -27,14 +26,11 @@ def find_scope(cache: Cache, keys: Collection[str]) -> ServiceScope:
             case PoolSpec():
                 pool, public = cache.catalog.pools[name], cache.catalog.public.items()
                 names.update(each for each, held in public if any(map(pool.has, held.service.balancer_ips)))
-            case L2PolicySpec():
-                l2_policies.append(name)
             case PodPoolSpec():
                 pod_pools.append(name)
             case None if namespace:  # the Service of a deleted slice or redirect is unknown
                 names.add(f"{namespace}/{name if kind == ServiceSpec.kind else ''}")
-    of_bgp = [key in cache.catalog.objects for key in keys if key.startswith("CiliumBGP")]
-    return ServiceScope(tuple(sorted(names)), tuple(l2_policies), bool(of_bgp), any(of_bgp), tuple(pod_pools))
+    return ServiceScope(tuple(sorted(names)), pod_pools=tuple(pod_pools))
 
 
 def describe_unready(cache: Cache, keys: Collection[str]) -> Iterator[str]:

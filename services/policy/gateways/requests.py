@@ -20,7 +20,6 @@ from cilia.contracts.gateway_denials import (
     AGENT_DENIALS_WAIT,
     AwaitDenials,
     Denials,
-    DenialsEnforced,
     FetchDenials,
     backends_keys,
 )
@@ -136,10 +135,6 @@ class GatewayDenials:
 
     async def wait_enforced(self, poll: NodePoll, revision: Revision, subjects: Collection[Identity]) -> None:
         """Wait for the gateways that a revision has changed, or that deny some of its subjects."""
-
-        def find_obstacle(_: NodeName, response: DenialsEnforced | Refused) -> str:
-            return response.problem.message if isinstance(response, Refused) else response.obstacle
-
         if not self._inputs.records:
             return
         await self._catch_up()
@@ -149,7 +144,8 @@ class GatewayDenials:
                 places.append(place)
         if places:
             nodes = await self._informer.turns.run(lambda: {each.node for each in filter(self._has_replica, places)})
-            await poll.run(Fanout(self._bus, AGENT_DENIALS_WAIT, AwaitDenials(revision)), nodes, find_obstacle)
+            fanout = Fanout(self._bus, AGENT_DENIALS_WAIT, AwaitDenials(revision))
+            await poll.run(fanout, nodes, lambda _, response: response.obstacle)
 
     async def notify_agents(self) -> None:
         """Tell agents about changed denials, until cancelled. An agent that misses that polls."""

@@ -15,16 +15,15 @@ from typing import Final
 from msgspec.structs import replace
 
 from cilia.bus.rpc.fanout import Fanout
-from cilia.bus.rpc.node_poll import NO_RESPONSE, NodePoll, summarize_reasons
+from cilia.bus.rpc.node_poll import NO_RESPONSE, NodePoll, wait_seconds
 from cilia.contracts.agent import (
     AGENT_POLICY_WAIT,
     AGENT_PREFIXES_WAIT,
     AwaitPolicy,
     AwaitPrefixes,
-    PolicyEnforced,
     RuleNeeds,
 )
-from cilia.contracts.ids import Identity, NodeName, Revision
+from cilia.contracts.ids import Identity, Revision
 from cilia.contracts.realisation import SERVICE_KEYS, Realised, WaitRealised
 from cilia.model.policy.engine.engine import Engine
 from cilia.model.policy.engine.rules import Prefix, Spec
@@ -32,17 +31,13 @@ from cilia.model.policy.engine.service_peers import listed_prefixes
 from cilia.model.policy.language.enforcement import KEY as ENFORCEMENT_KEY
 from cilia.runtime.concurrency.notify import finishes_within
 from cilia.runtime.concurrency.time_slice import TimeSlice
-from cilia.runtime.errors import Refused
 from services.policy.gateways.requests import GatewayDenials
 from services.policy.hosts.progress import affected_nodes, wait_for_hosts
-from services.policy.realisation.waiter import MAX_SECONDS, RevisionWaiter, first_obstacle
+from services.policy.realisation.waiter import RevisionWaiter, first_obstacle
 from services.policy.resolution.informer import PolicyInformer
 
 AGENT_SECONDS: Final = 0.5
 NO_IDENTITY: Final = "the ipcache lacks the new addresses, which the identity component provides"
-
-
-# Finds the identities that a change concerns, and what their rules depend on.
 
 
 @dataclass(frozen=True, slots=True)
@@ -110,10 +105,7 @@ class ChangeWaiter:
         informer, began = self.informer, asyncio.get_running_loop().time()
         if not informer.hosts.is_enabled:
             return await self._wait_for_pods(request)
-        revision, seconds = (
-            request.revision or informer.ledger.newest,
-            min(max(request.timeout_seconds, 0), MAX_SECONDS),
-        )
+        revision, seconds = request.revision or informer.ledger.newest, wait_seconds(request.timeout_seconds)
         reaching = informer.progressed.wait_until(lambda: informer.hosts.revision >= revision)
         if not await finishes_within(max(seconds, AGENT_SECONDS), reaching):
             return Realised(revision, False)
@@ -130,7 +122,7 @@ class ChangeWaiter:
     async def _wait_for_pods(self, request: WaitRealised) -> Realised:
         if request.keys is None:
             return await self.revisions.wait(request)
-        now, seconds = asyncio.get_running_loop().time, min(max(request.timeout_seconds, 0.0), MAX_SECONDS)
+        now, seconds = asyncio.get_running_loop().time, wait_seconds(request.timeout_seconds)
         revision, deadline = request.revision or self.informer.ledger.newest, now() + seconds
         is_of_services = any(key.startswith(SERVICE_KEYS) for key in request.keys)
         try:
@@ -153,7 +145,7 @@ class ChangeWaiter:
         if not progress.complete or await finishes_within(deadline - now(), ask()):
             return progress
         nodes, late = tuple(each for each in progress.nodes if each.node not in poll.late), tuple(sorted(poll.late))
-        return replace(progress, complete=False, nodes=nodes, stragglers=late, reasons=summarize_reasons(poll.late))
+        return replace(progress, complete=False, nodes=nodes, stragglers=late, reasons=poll.reasons)
 
     def _find_scope(self, revision: Revision, keys: tuple[str, ...], is_of_services: bool) -> ChangeScope:
         informer, engine = self.informer, self.informer.resolver.current()
@@ -163,11 +155,6 @@ class ChangeWaiter:
         return scope_of_policies(engine, keys, informer.ledger.subjects_of(revision))
 
     async def _ask_nodes(self, poll: NodePoll, scope: ChangeScope, unconfirmed: Revision) -> None:
-        def find_obstacle(_: NodeName, response: PolicyEnforced | Refused) -> str:
-            if isinstance(response, Refused):
-                return NO_RESPONSE if response.problem.field == "timeout_seconds" else response.problem.message
-            return first_obstacle(response, scope.subjects)
-
         if not (unconfirmed or scope.prefixes or scope.needs != RuleNeeds()):
             return
         bus, nodes, time_slice = self.revisions.bus, self.informer.hosts.stored.nodes_with(scope.subjects), TimeSlice()
@@ -176,6 +163,10 @@ class ChangeWaiter:
             await time_slice.maybe_yield()
         if scope.prefixes:
             fanout = Fanout(bus, AGENT_PREFIXES_WAIT, AwaitPrefixes(scope.prefixes, AGENT_SECONDS))
-            await poll.run(fanout, nodes, lambda _, response: NO_IDENTITY if isinstance(response, Refused) else "")
-        request = AwaitPolicy(unconfirmed, AGENT_SECONDS, scope.needs)
-        await poll.run(Fanout(bus, AGENT_POLICY_WAIT, request), nodes, find_obstacle)
+            await poll.run(fanout, nodes, lambda *_: "", lambda _: NO_IDENTITY)
+        await poll.run(
+            Fanout(bus, AGENT_POLICY_WAIT, AwaitPolicy(unconfirmed, AGENT_SECONDS, scope.needs)),
+            nodes,
+            lambda _, response: first_obstacle(response, scope.subjects),
+            lambda problem: NO_RESPONSE if problem.field == "timeout_seconds" else problem.message,
+        )

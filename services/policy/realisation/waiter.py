@@ -17,7 +17,7 @@ from msgspec.structs import replace
 
 from cilia.bus import Bus
 from cilia.bus.rpc.fanout import Fanout
-from cilia.bus.rpc.node_poll import summarize_reasons
+from cilia.bus.rpc.node_poll import summarize_reasons, wait_seconds
 from cilia.contracts.agent import AGENT_POLICY_WAIT, AwaitPolicy, PolicyEnforced, RuleNeeds
 from cilia.contracts.ids import Identity, NodeName, Revision
 from cilia.contracts.realisation import Realised, WaitKnown, WaitRealised
@@ -29,7 +29,6 @@ from services.policy.realisation.ledger import RealisationLedger
 
 log = logging.getLogger(__name__)
 
-MAX_SECONDS: Final = 60.0
 POLL_AFTER_SECONDS: Final = 0.5
 """A node is polled if it has not acknowledged within this time."""
 POLL_TIMEOUT_SECONDS: Final = 2.0
@@ -68,7 +67,7 @@ class RevisionWaiter:
                 excused.add(node)
 
         try:
-            async with asyncio.timeout(min(max(request.timeout_seconds, 0.0), MAX_SECONDS)):
+            async with asyncio.timeout(wait_seconds(request.timeout_seconds)):
                 await self.reach(revision)
                 while True:
                     if not (late := await self._find_late(revision, excused)):
@@ -119,7 +118,7 @@ class RevisionWaiter:
         """
         knows_identity = partial(self.ledger.knows_identity, identity=request.identity)
         try:
-            async with asyncio.timeout(min(max(request.timeout_seconds, 0.0), MAX_SECONDS)):
+            async with asyncio.timeout(wait_seconds(request.timeout_seconds)):
                 await self.reach(request.revision)
                 while not (
                     progress := await run_sliced(self.ledger.progress_of_identity(request.identity), is_short=True)

@@ -29,7 +29,6 @@ from cilia.contracts.tables import Endpoint
 from laboratory.balancing.manifests import Manifest
 from services.loadbalancer.gateways.derivation import GatewayTables
 from services.loadbalancer.gateways.placement import build_service
-from services.loadbalancer.serving.checks import GatewayChecks
 from services.loadbalancer.state.placements import GATEWAY_AUTHOR, Placement
 from tests.unit.loadbalancer.replica import Replica, running
 from tests.unit.loadbalancer.world import KEYS, pool, service
@@ -64,7 +63,7 @@ class Scene:
         self.frozen: set[str] = set()
         self.silent: set[str] = set()
         self.refused: dict[str, str] = {}
-        replica.tasks.append(asyncio.create_task(GatewayChecks(replica.informer).run()))
+        replica.tasks.append(asyncio.create_task(replica.gateways.leader_loops["gateway checks"]()))
         for node in map(NodeName, ("n1", "n2")):
             calls = AGENT_GATEWAY_AWAIT.handled_by(partial(self._report, node))
             calls |= AGENT_SERVICES_AWAIT.handled_by(self._confirm)
@@ -72,7 +71,7 @@ class Scene:
 
     @property
     def tables(self) -> GatewayTables:
-        return self.replica.informer.cache.gateways
+        return self.replica.gateways.tables
 
     @property
     def programmed(self) -> Condition:

@@ -9,6 +9,7 @@ from cilia.contracts.loadbalancer import ApplyServices, ServicesChanged
 from cilia.contracts.services import Service
 from cilia.store.replica.mirror import Mirror
 from laboratory.balancing.manifests import Manifest
+from services.loadbalancer.__main__ import open_features
 from services.loadbalancer.changes.store import Store
 from services.loadbalancer.config import Config
 from services.loadbalancer.informer import Informer
@@ -27,7 +28,9 @@ class Replica:
     def __init__(self, etcd: FakeEtcd) -> None:
         self.etcd, self.bus, config = etcd, Broker().bus(), Config(cluster="test")
         self.informer = Informer(self.bus, etcd, KEYS, Mirror(etcd, KEYS, "loadbalancer", clock=now))
-        store, self.waiter = Store(self.informer), Waiter(self.bus, self.informer)
+        store = Store(self.informer)
+        _, self.gateways, _ = features = open_features(config, self.informer, store)
+        self.waiter = Waiter(self.informer, features)
         self.requests = Requests(config, self.informer, store)
         loops = self.informer.run, self.waiter.run, Maintenance(config, self.informer, store).run
         self.tasks = [asyncio.create_task(loop()) for loop in loops]

@@ -21,6 +21,8 @@ from tests.unit.loadbalancer.world import KEYS, POOL, World, balancer, finish, p
 
 EAST = {"matchLabels": {ZONE_LABEL: "east"}}
 
+ANNOUNCED_KEY = KEYS.loadbalancer + "announced"
+
 
 class AdvertisingWorld(World):
     """After every write, it checks that a restarted replica computes the same tables."""
@@ -113,9 +115,9 @@ def test_lb_ip_pool_status_condition_reports_unannounced_addresses(world):
     assert reason() == "NothingAnnounces"
     world.apply(l2_policy())
     assert reason() == "Pending"
-    world.write({KEYS.announced: {"public": unannounced_condition(["203.0.113.1"], "no link")}})
+    world.write({ANNOUNCED_KEY: {"public": unannounced_condition(["203.0.113.1"], "no link")}})
     assert world.problems() == {("public", "NotAnnounced")}
-    world.write({KEYS.announced: {"public": CONFIRMED}})
+    world.write({ANNOUNCED_KEY: {"public": CONFIRMED}})
     assert reason() == "Announced"
     world.apply(balancer("routed", loadBalancerClass="io.cilium/bgp-control-plane"))
     assert world.conditions[POOL][0].message.endswith("shop/routed")
@@ -128,7 +130,7 @@ def test_lb_ip_pool_status_condition_reports_unannounced_addresses(world):
 
 
 def test_service_label_cannot_spoof_namespace_in_announcement_selector(world):
-    world.write({KEYS.announced: {"public": CONFIRMED}})
+    world.write({ANNOUNCED_KEY: {"public": CONFIRMED}})
     labelled = balancer()
     labelled["metadata"]["labels"] = {"tier": "edge", "io.kubernetes.service.namespace": "other"}
     for labels, is_announced in (({"tier": "edge"}, True), ({"io.kubernetes.service.namespace": "other"}, False)):

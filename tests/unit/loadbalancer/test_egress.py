@@ -57,7 +57,9 @@ def test_row_changes_only_with_its_gateways():
 def test_edited_policy_is_not_ready_by_the_report_of_its_last_version():
     world, ready = World(), (Condition("Ready", True, "Ready"),)
     world.apply(manifest())
-    world.write({KEYS.egress_reports + "partner": PolicyReport(world.cache.egress.digests["partner"], ready)})
+    world.write(
+        {KEYS.loadbalancer + "egress-reports/partner": PolicyReport(world.cache.egress.digests["partner"], ready)}
+    )
     assert [*settle(world).conditions.values()] == [ready]
     world.apply(manifest(egressGateway=entry("192.0.2.8")))
     assert [*settle(world).conditions.values()] == [(PENDING,)]

@@ -7,8 +7,8 @@ from cilia.contracts.gateway_labels import replica_labels
 from cilia.contracts.labels import canonical, split_workload
 from cilia.contracts.tables import Endpoint, Node
 from cilia.model.allocation.errors import BadObject, ValueTaken
-from services.loadbalancer.gateway_services import find_changes, plan_service
-from services.loadbalancer.serving.surveys import describe_shortage, find_replicas
+from services.loadbalancer.gateways.services import find_changes, plan_service
+from services.loadbalancer.gateways.surveys import describe_shortage, find_replicas
 from tests.unit.loadbalancer.world import KEYS, POOL, finish, pool, service
 from tests.unit.model.gateway.world import SHARED, ingress
 
@@ -33,9 +33,9 @@ def run_replica(world, number, *, is_unready=False):
 
 def place(world):
     finish(world.cache.gateways.recompute())
-    world.write(finish(plan_service(world.config, ID, world.cache)).writes)
+    world.write(finish(plan_service(world.config, ID, world.cache.gateways)).writes)
     finish((restarted := world.restarted()).gateways.recompute())
-    assert not find_changes(ID, restarted)
+    assert not find_changes(ID, restarted.gateways)
     return world.row(NAME).gateway_nodes if ID in world.tables.services else None
 
 
@@ -121,8 +121,8 @@ def test_gateway_neither_overwrites_nor_deletes_a_users_service(world):
 def test_shared_service_keeps_its_address_without_replicas_until_a_user_deletes_it(served):
     def settle():
         finish(served.cache.gateways.recompute())
-        served.write(finish(plan_service(served.config, SHARED, served.cache)).writes)
-        assert not find_changes(SHARED, served.cache)
+        served.write(finish(plan_service(served.config, SHARED, served.cache.gateways)).writes)
+        assert not find_changes(SHARED, served.cache.gateways)
         return served.tables.services.get(SHARED)
 
     served.apply(ingress("shop/i", annotations={"ingress.cilium.io/loadbalancer-mode": "shared"}))
@@ -136,7 +136,7 @@ def test_shared_service_keeps_its_address_without_replicas_until_a_user_deletes_
 def test_deployment_that_was_scaled_down_lacks_replicas_only_if_one_is_unready(served):
     workloads = served.cache.gateways.workloads
     workloads[ID] = replace(workloads[ID], is_imported=True, replicas=5)
-    assert not describe_shortage(served.cache, ID, find_replicas(served.cache, ID))
-    assert describe_shortage(served.cache, ID, [])
+    assert not describe_shortage(served.cache.gateways, ID, find_replicas(served.cache, ID))
+    assert describe_shortage(served.cache.gateways, ID, [])
     run_replica(served, 2, is_unready=True)
-    assert describe_shortage(served.cache, ID, find_replicas(served.cache, ID)) == "1 of 2 replicas are ready"
+    assert describe_shortage(served.cache.gateways, ID, find_replicas(served.cache, ID)) == "1 of 2 replicas are ready"

@@ -5,7 +5,6 @@ from collections import deque
 from itertools import count, islice
 from types import SimpleNamespace
 
-import pytest
 from msgspec.json import encode
 
 from cilia.contracts.gateway_secrets import MISSING, SecretCheck, access_keys, check_keys
@@ -17,8 +16,8 @@ from cilia.model.gateway.inputs import GatewaySettings
 from cilia.runtime.concurrency.notify import Broadcast
 from cilia.store.replica.marks import Step
 from cilia.table.subscriber import ALL, TableSubscriber
+from services.loadbalancer.gateways.admission import warn_about_state
 from services.loadbalancer.gateways.reports import GRACE_SECONDS
-from services.loadbalancer.gateways.warnings import warn_about_state
 from tests.fakes.clock import in_fake_time, now
 from tests.unit.loadbalancer.gateways import EDGE, EDGE_KEY, Scene, gateway, route, serving
 from tests.unit.loadbalancer.replica import running
@@ -31,19 +30,21 @@ async def assert_new_replica_agrees(scene: Scene) -> None:
     await asyncio.sleep(1)
     async with running(scene.etcd) as other:
         for table in ("parts", "workloads", "statuses", "problems"):
-            assert getattr(other.informer.cache.gateways, table) == getattr(scene.tables, table)
+            assert getattr(other.gateways.tables, table) == getattr(scene.tables, table)
 
 
-def publish(scene: Scene, monkeypatch: pytest.MonkeyPatch) -> None:
+def publish(scene: Scene) -> None:
     replica, leader = scene.replica, SimpleNamespace(leading=True, changed=Broadcast())
-    monkeypatch.setattr(replica.bus, "may_subscribe", lambda _: asyncio.sleep(0, True), raising=False)
-    replica.tasks.append(asyncio.create_task(replica.informer.gateways.run(leader, lambda: True)))
+    replica.tasks.append(asyncio.create_task(replica.gateways.publish(leader)))
+
+
+REPORTS = KEYS.loadbalancer + "gateway-reports/"
 
 
 @in_fake_time
-async def test_nothing_about_gateways_is_stored_or_sent_without_gateways(monkeypatch):
+async def test_nothing_about_gateways_is_stored_or_sent_without_gateways():
     async with serving(is_started=False) as scene:
-        publish(scene, monkeypatch)
+        publish(scene)
         await scene.wait(await scene.apply(service()))
         await asyncio.sleep(30)
         assert not [each for each in scene.replica.bus._broker.subjects_sent() + scene.etcd.keys() if "gateway" in each]
@@ -67,7 +68,7 @@ async def test_gateway_is_programmed_only_with_replicas_and_an_address():
 @in_fake_time
 async def test_route_changes_and_an_agents_restart_write_no_gateway_report():
     async with serving() as scene:
-        before = await scene.etcd.get(KEYS.gateway_reports + EDGE)
+        before = await scene.etcd.get(REPORTS + EDGE)
         for number in range(3):
             scene.silent = {"n1"}
             changed = await scene.apply(route(f"r{number}"))
@@ -76,7 +77,7 @@ async def test_route_changes_and_an_agents_restart_write_no_gateway_report():
             assert [each.node for each in (await scene.wait(changed)).nodes] == ["n1", "n2"]
             await asyncio.sleep(10)
         assert scene.programmed.status
-        assert await scene.etcd.get(KEYS.gateway_reports + EDGE) == before
+        assert await scene.etcd.get(REPORTS + EDGE) == before
 
 
 @in_fake_time
@@ -156,24 +157,24 @@ async def test_unchecked_secret_closes_no_listener_but_a_missing_one_does():
         assert scene.tables.statuses[EDGE_KEY].warnings == ("it expires",) == (*warn_about_state(scene.tables),)
         await scene.delete(EDGE_KEY)
         await asyncio.sleep(1)
-        assert not scene.etcd.keys(access_keys(KEYS)) + scene.etcd.keys(KEYS.gateway_reports)
+        assert not scene.etcd.keys(access_keys(KEYS)) + scene.etcd.keys(REPORTS)
 
 
 @in_fake_time
 async def test_gateway_settings_of_the_leader_apply_on_all_replicas():
     async with serving() as scene:
         scene.tables.own_settings = GatewaySettings(trusted_hops=2)
-        scene.replica.informer.records_due.set()
+        scene.replica.gateways.publisher.records_due.set()
         await assert_new_replica_agrees(scene)
         assert scene.tables.parts[GatewayKey(EDGE)].value.trusted_hops == 2
         assert scene.programmed.status
 
 
 @in_fake_time
-async def test_component_keeps_gateway_workloads_while_a_restored_etcd_lacks_them(monkeypatch):
+async def test_component_keeps_gateway_workloads_while_a_restored_etcd_lacks_them():
     async with serving(is_started=False) as scene:
         backup, barrier = scene.etcd.back_up(), scene.replica.informer.barrier
-        publish(scene, monkeypatch)
+        publish(scene)
         table = TableSubscriber(scene.replica.bus, GATEWAY_WORKLOADS, ALL, clock=now)
         scene.replica.tasks.append(asyncio.create_task(table.run()))
         await scene.apply(gateway())

@@ -6,9 +6,9 @@ import pytest
 
 from cilia.contracts.announcements import Announced
 from cilia.runtime.errors import NoResponders
+from services.loadbalancer.advertising.checks import PoolChecks
 from services.loadbalancer.advertising.conditions import CONFIRMED, PENDING
 from services.loadbalancer.advertising.reports import GRACE_SECONDS, AnnouncementReports
-from services.loadbalancer.pool_checks import PoolChecks
 
 ADDRESS = "203.0.113.1"
 HOLDS = Announced((ADDRESS,), (ADDRESS,))
@@ -61,5 +61,5 @@ async def test_dead_agent_does_not_count_as_announcing():
             return HOLDS
         raise NoResponders(node, call.name)
 
-    checks = PoolChecks(SimpleNamespace(bus=SimpleNamespace(call_node=call_node)))
+    checks = PoolChecks(SimpleNamespace(informer=SimpleNamespace(bus=SimpleNamespace(call_node=call_node))))
     assert await checks.ask(["live", "dead"], [ADDRESS]) == {"live": HOLDS, "dead": None}

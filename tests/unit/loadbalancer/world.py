@@ -13,13 +13,19 @@ from cilia.contracts.services import ZONE_LABEL, Backend, BackendKey, BackendSta
 from cilia.contracts.tables import Endpoint, Node, Pool, Staleness
 from cilia.model.allocation.index import assign
 from cilia.model.balancing.parse import parse_objects
+from cilia.model.gateway.inputs import GatewaySettings
 from cilia.runtime.concurrency.time_slice import Steps
 from cilia.store.kvstore import Event, Record
 from laboratory.balancing import manifests
 from laboratory.balancing.manifests import Manifest
+from services.loadbalancer.advertising.derivation import AnnouncementTables
 from services.loadbalancer.changes.marks import evaluate_health, find_orphans, plan_override
 from services.loadbalancer.changes.plan import Plan, plan_objects
 from services.loadbalancer.config import Config
+from services.loadbalancer.egress.admission import EgressAdmission
+from services.loadbalancer.egress.derivation import EgressTables
+from services.loadbalancer.gateways.admission import GatewayAdmission
+from services.loadbalancer.gateways.derivation import GatewayTables
 from services.loadbalancer.requests import QUARANTINE
 from services.loadbalancer.state.records import LatestChange, LoadBalancerKeys
 from services.loadbalancer.tables.cache import Cache
@@ -70,11 +76,23 @@ def text_of(*documents: Manifest) -> str:
     return json.dumps({"apiVersion": "v1", "kind": "List", "items": documents})
 
 
+class FullCache(Cache):
+    """A cache with the tables of all features."""
+
+    def __init__(self) -> None:
+        super().__init__(KEYS)
+        self.advertising, self.gateways = AnnouncementTables(self), GatewayTables(self, GatewaySettings())
+        self.egress = EgressTables(self, is_enabled=False)
+        self.attach(self.advertising)
+        self.attach(self.gateways, GatewayAdmission(self.gateways))
+        self.attach(self.egress, EgressAdmission(self.egress))
+
+
 class World:
     """Nodes n1 and n2, with 192.0.2.N and 10.244.N.0/24; the tables as a subscriber has them."""
 
     def __init__(self, **settings: Any) -> None:
-        self.config, self.cache = Config(cluster="test", **settings), Cache(KEYS)
+        self.config, self.cache = Config(cluster="test", **settings), FullCache()
         self.records: dict[str, Record] = {}
         self.events: list[Event] = []
         self.tables = ChangedRows({}, {})
@@ -97,9 +115,9 @@ class World:
             assign(self.tables.backends, backend, found)
         return self.last
 
-    def restarted(self) -> Cache:
+    def restarted(self) -> FullCache:
         """Return the cache of a replica that starts now."""
-        cache = Cache(KEYS)
+        cache = FullCache()
         finish(cache.apply_events(Event(record, removed=False) for _, record in sorted(self.records.items())))
         return cache
 

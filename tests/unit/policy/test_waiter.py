@@ -4,6 +4,7 @@ import asyncio
 
 import msgspec
 
+from cilia.bus.rpc.node_poll import MAX_WAIT_SECONDS
 from cilia.contracts.agent import AwaitPolicy, PolicyEnforced
 from cilia.contracts.ids import Identity, NodeName, Revision
 from cilia.contracts.messages import Empty, Problem, ProblemCode
@@ -13,7 +14,7 @@ from cilia.runtime.concurrency.notify import Broadcast
 from cilia.store.kvstore import Restored
 from services.policy.realisation.acknowledgements import receive_acknowledgements
 from services.policy.realisation.ledger import RealisationLedger
-from services.policy.realisation.waiter import MANY_NODES, MAX_SECONDS, RevisionWaiter
+from services.policy.realisation.waiter import MANY_NODES, RevisionWaiter
 from tests.fakes.bus import Broker, FakeBus
 from tests.fakes.clock import in_fake_time, now, settle
 from tests.unit.policy.agents import answer
@@ -80,7 +81,7 @@ async def test_policy_rollout_wait_timeout_is_clamped_between_zero_and_one_minut
     assert not (await waits.waiter.wait(WaitRealised(Revision(10), -1))).complete
     assert now() == 0
     await waits.waiter.wait(WaitRealised(Revision(10), 9999))
-    assert now() == MAX_SECONDS
+    assert now() == MAX_WAIT_SECONDS
 
 
 @in_fake_time

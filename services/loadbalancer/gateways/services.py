@@ -6,7 +6,6 @@ A Service also names the nodes of its gateway's replicas, so each placement is o
 import asyncio
 import logging
 import time
-from functools import partial
 from typing import Final
 
 from msgspec.structs import replace
@@ -25,8 +24,10 @@ from cilia.store.kvstore import KvstoreError
 from services.loadbalancer.changes.plan import Plan, plan_objects
 from services.loadbalancer.changes.store import Store
 from services.loadbalancer.config import Config
+from services.loadbalancer.feature import Feature
+from services.loadbalancer.gateways.derivation import GatewayTables
 from services.loadbalancer.gateways.placement import build_service, choose_labels, choose_nodes
-from services.loadbalancer.informer import Informer
+from services.loadbalancer.gateways.publication import GatewayPublisher
 from services.loadbalancer.state.placements import GATEWAY_AUTHOR, Placement
 from services.loadbalancer.tables.cache import Cache
 
@@ -37,19 +38,20 @@ ROUND_SECONDS: Final = 0.2
 RETRY_SECONDS: Final = 5.0
 
 
-def find_changes(gateway: str, cache: Cache) -> dict[str, ServiceObject | None]:
+def find_changes(gateway: str, tables: GatewayTables) -> dict[str, ServiceObject | None]:
     """Return the gateway's Service if it must be stored, or None for it if it must be deleted.
 
     Raises:
         ValueTaken: A user's Service has its name.
         BadLabel, BadPolicy: The Service would be invalid.
     """
-    key, workload = key_of(gateway), cache.gateways.workloads.get(gateway)
+    cache = tables.cache
+    key, workload = key_of(gateway), tables.workloads.get(gateway)
     stored, placed = cache.catalog.objects.get(key), cache.tables.placements.get(gateway)
     if workload is None or workload.is_imported or not workload.service:
-        if not (stored and placed) or cache.gateways.is_damaged:
+        if not (stored and placed) or tables.is_damaged:
             return {}
-        if workload or gateway != cache.gateways.shared_gateway:
+        if workload or gateway != tables.shared_gateway:
             return {key: None}
         idle = build_service(stored.document, placed._replace(nodes=()))  # keeps the address for the next Ingress
         return {key: replace(idle, author=GATEWAY_AUTHOR, applied_ns=time.time_ns())} if placed.nodes else {}
@@ -68,16 +70,19 @@ def find_changes(gateway: str, cache: Cache) -> dict[str, ServiceObject | None]:
     return {key: replace(wanted, author=GATEWAY_AUTHOR, applied_ns=time.time_ns())}
 
 
-def plan_service(config: Config, gateway: str, cache: Cache) -> Steps[Plan]:
+def plan_service(config: Config, gateway: str, tables: GatewayTables) -> Steps[Plan]:
     """Plan the change of one gateway's Service, so that a refusal affects no other gateway."""
-    return plan_objects(config, find_changes(gateway, cache), cache, author=GATEWAY_AUTHOR)
+    return plan_objects(config, find_changes(gateway, tables), tables.cache, author=GATEWAY_AUTHOR)
 
 
 class GatewayServices:
     """The leader's loop."""
 
-    def __init__(self, config: Config, informer: Informer, store: Store) -> None:
-        self._informer, self._store, self._config = informer, store, config
+    def __init__(
+        self, config: Config, feature: Feature[GatewayTables], publisher: GatewayPublisher, store: Store
+    ) -> None:
+        self._feature, self._informer, self._publisher = feature, feature.informer, publisher
+        self._config, self._store = config, store
 
     async def run(self) -> None:
         """Keep the Services up to date, until cancelled."""
@@ -89,33 +94,41 @@ class GatewayServices:
                 async with informer.turn:
                     revision, gateways = informer.revision, self._list_gateways()
                 found = {gateway: await self._update(gateway) for gateway in sorted(gateways)}
-                informer.cache.refused_services = {gateway: problem for gateway, problem in found.items() if problem}
+                self._feature.tables.refused_services = {
+                    gateway: problem for gateway, problem in found.items() if problem
+                }
                 if not gateways:
-                    await informer.gateways.workloads_changed.wait_until(lambda: bool(self._list_gateways()))
+                    await self._publisher.workloads_changed.wait_until(lambda: bool(self._list_gateways()))
                     continue
                 await asyncio.sleep(ROUND_SECONDS)
                 changed = informer.reach(revision + 1)
-                await (finishes_within(RETRY_SECONDS, changed) if informer.cache.refused_services else changed)
+                await (finishes_within(RETRY_SECONDS, changed) if any(found.values()) else changed)
         finally:
-            informer.cache.refused_services = {}
+            self._feature.tables.refused_services = {}
 
     def _list_gateways(self) -> set[str]:
-        cache = self._informer.cache
-        applied = (name for name, workload in cache.gateways.workloads.items() if not workload.is_imported)
-        return {*applied, *cache.tables.placements}
+        tables = self._feature.tables
+        applied = (name for name, workload in tables.workloads.items() if not workload.is_imported)
+        return {*applied, *tables.cache.tables.placements}
 
     async def _update(self, gateway: str) -> str:
         """Bring one Service up to date. Return why that failed, or the empty string."""
-        informer, plan = self._informer, partial(plan_service, self._config, gateway)
+
+        def plan(_: Cache) -> Steps[Plan]:
+            return plan_service(self._config, gateway, self._feature.tables)
+
+        informer = self._informer
         await asyncio.sleep(0)
         try:
             async with informer.turn:
-                if not find_changes(gateway, informer.cache):
+                if not find_changes(gateway, self._feature.tables):
                     return ""
                 await run_sliced(plan(informer.cache))  # a refusal must not reach etcd in each round
             await self._store.change(plan, PolicyRevision(GATEWAY_AUTHOR, time.time_ns(), "place gateway", ()))
         except (BadLabel, BadPolicy, KvstoreError, Refused, Unavailable) as error:
-            if (problem := f"failed to store its Service: {error}") != informer.cache.refused_services.get(gateway):
+            if (problem := f"failed to store its Service: {error}") != self._feature.tables.refused_services.get(
+                gateway
+            ):
                 log.warning("gateway %s: %s", gateway, problem)
             return problem
         return ""

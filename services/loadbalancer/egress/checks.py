@@ -8,13 +8,14 @@ import asyncio
 import logging
 import time
 from collections.abc import Collection, Iterable
+from functools import partial
 from typing import Final
 
 from msgspec.json import encode
 
 from cilia.bus import Bus
 from cilia.bus.rpc.fanout import Fanout
-from cilia.bus.rpc.node_poll import MAX_REASONS, NodePoll, summarize_reasons
+from cilia.bus.rpc.node_poll import collect_responses
 from cilia.contracts.egress import AGENT_EGRESS, AskEgress, EgressPolicy, EgressStatus
 from cilia.contracts.ids import NodeName, history_of
 from cilia.contracts.loadbalancer import ServicesInForce
@@ -22,7 +23,7 @@ from cilia.contracts.names import display_key
 from cilia.contracts.recovery import APPLIED_EGRESS
 from cilia.runtime.concurrency.notify import finishes_within
 from cilia.runtime.concurrency.time_slice import TimeSlice, run_sliced
-from cilia.runtime.errors import Refused, Unavailable
+from cilia.runtime.errors import Unavailable
 from cilia.store.kvstore import KvstoreError
 from cilia.store.replica.marks import Step
 from services.loadbalancer.egress.admission import describe_filtered_labels
@@ -33,10 +34,9 @@ from services.loadbalancer.egress.conditions import (
     has_faults,
     policy_conditions,
 )
-from services.loadbalancer.egress.derivation import KEY_PREFIX, PolicyReport, egress_spec
+from services.loadbalancer.egress.derivation import KEY_PREFIX, EgressTables, PolicyReport, egress_spec
 from services.loadbalancer.egress.overlaps import find_overlaps, find_rivals
-from services.loadbalancer.egress.publication import EGRESS_NOT_PERMITTED
-from services.loadbalancer.informer import Informer
+from services.loadbalancer.feature import Feature, FeatureWait
 from services.loadbalancer.state.pods import labels_of
 
 log = logging.getLogger(__name__)
@@ -53,15 +53,14 @@ SECONDS_PER_IDENTITY: Final = 0.005
 
 async def _ask_gateways(bus: Bus, policies: Iterable[EgressPolicy], request: AskEgress) -> dict[str, EgressStatus]:
     nodes = {node.name for policy in policies for group in policy.groups for node in group.nodes}
-    outcomes = await Fanout(bus, AGENT_EGRESS, request).gather(nodes, RESPONSE_SECONDS)
-    return {node: each for node, each in outcomes.items() if isinstance(each, EgressStatus)}
+    return await collect_responses(Fanout(bus, AGENT_EGRESS, request), nodes, RESPONSE_SECONDS)
 
 
 class EgressChecks:
     """Keeps the policies' reports up to date, and the mark that a recovery waits for."""
 
-    def __init__(self, informer: Informer) -> None:
-        self._informer = informer
+    def __init__(self, feature: Feature[EgressTables]) -> None:
+        self._feature, self._informer = feature, feature.informer
         self._rows: dict[str, EgressPolicy] = {}
         self._pending_since: dict[str, float] = {}
         self._overlaps: dict[str, str] = {}
@@ -73,40 +72,45 @@ class EgressChecks:
         await informer.ready.wait()
         while True:
             await informer.progressed.wait_until(self._has_work)
-            try:
-                await self._mark_source()
-                if not informer.barrier.is_recovering:
-                    await self._check()
-            except (KvstoreError, Unavailable) as error:
-                log.warning("failed to store the state of the egress gateway policies, will retry: %s", error)
+            if not (await self._mark_source() and (informer.barrier.is_recovering or await self._check())):
                 await asyncio.sleep(ROUND_SECONDS)
             gateways = sum(len(group.nodes) for policy in self._rows.values() for group in policy.groups)
             await asyncio.sleep(POLL_SECONDS + gateways * SECONDS_PER_GATEWAY)
             if not (self._pending_since or informer.barrier.is_recovering):
-                changed = informer.progressed.wait_until(lambda: informer.cache.egress.rows != self._rows)
+                changed = informer.progressed.wait_until(lambda: self._feature.tables.rows != self._rows)
                 await finishes_within(ROUND_SECONDS, changed)
 
     def _has_work(self) -> bool:
-        tables = self._informer.cache.egress
+        tables = self._feature.tables
         return bool(tables.rows or tables.reports) or APPLIED_EGRESS in self._informer.barrier.marks.sources
 
-    async def _mark_source(self) -> None:
-        """Keep an empty etcd from the nodes while only a user can bring the policies back."""
+    async def _mark_source(self) -> bool:
+        """Keep an empty etcd from the nodes while only a user can bring the policies back.
+
+        Returns:
+            False if etcd has failed.
+        """
         cache, barrier = self._informer.cache, self._informer.barrier
         async with self._informer.turn:
             history = history_of(self._informer.revision)
-            specs = [egress_spec(cache.catalog.objects.get(KEY_PREFIX + name)) for name in cache.egress.rows]
+            specs = [egress_spec(cache.catalog.objects.get(KEY_PREFIX + name)) for name in self._feature.tables.rows]
         if history != barrier.marks.history:
-            return
-        if any(not (spec and spec.is_imported) for spec in specs):
-            await barrier.mark_read(history, APPLIED_EGRESS)
-        elif APPLIED_EGRESS in barrier.marks.sources and not barrier.is_recovering:
-            await barrier.mark(history, Step.RETIRED, APPLIED_EGRESS)
+            return True
+        try:
+            if any(not (spec and spec.is_imported) for spec in specs):
+                await barrier.mark_read(history, APPLIED_EGRESS)
+            elif APPLIED_EGRESS in barrier.marks.sources and not barrier.is_recovering:
+                await barrier.mark(history, Step.RETIRED, APPLIED_EGRESS)
+        except (KvstoreError, Unavailable) as error:
+            log.warning("failed to record that users have applied egress gateway policies, will retry: %s", error)
+            return False
+        return True
 
-    async def _check(self) -> None:
+    async def _check(self) -> bool:
+        """Update the reports. Return False if etcd has failed."""
         informer = self._informer
         async with informer.turn:
-            tables, request = informer.cache.egress, AskEgress(informer.egress.last_change)
+            tables, request = self._feature.tables, AskEgress(self._feature.last_change)
             is_due = tables.rows != self._rows or time.monotonic() >= self._search_at
             self._rows, digests, matching = dict(tables.rows), dict(tables.digests), dict(tables.matching)
             rivals = find_rivals([*self._rows.values()]) if is_due else []
@@ -116,7 +120,7 @@ class EgressChecks:
             self._search_at = time.monotonic() + len(identities) * SECONDS_PER_IDENTITY
         responses = await _ask_gateways(informer.bus, self._rows.values(), request)
         disabled, now, time_slice = describe_disabled(tables.disabled_nodes), time.monotonic(), TimeSlice()
-        since, self._pending_since, writes = self._pending_since, {}, []
+        since, self._pending_since, writes = self._pending_since, {}, dict[str, bytes | None]()
         for name, policy in self._rows.items():
             spec = egress_spec(informer.cache.catalog.objects.get(KEY_PREFIX + name))
             overlap = self._overlaps.get(name, "")
@@ -127,76 +131,60 @@ class EgressChecks:
             if is_starting and now - since.get(name, now) < GRACE_SECONDS:
                 self._pending_since[name] = since.get(name, now)
             elif new != old:
-                writes.append((informer.keys.egress_reports + name, encode(new)))
+                writes[tables.reports_prefix + name] = encode(new)
             await time_slice.maybe_yield()
-        if writes:
-            await informer.etcd.put_many(writes)
-        if gone := [informer.keys.egress_reports + name for name in tables.reports if name not in tables.rows]:
-            await informer.etcd.delete_many(gone)
+        writes |= dict.fromkeys(tables.reports_prefix + name for name in tables.reports if name not in tables.rows)
+        return await informer.store_records("the state of the egress gateway policies", writes)
 
 
-class EgressWait:
+class EgressWait(FeatureWait):
     """A client's wait until all nodes have programmed some policies, and gateways serve them."""
 
-    def __init__(self, informer: Informer, keys: Collection[str]) -> None:
-        self.poll = NodePoll()
-        self.done: dict[str, ServicesInForce] = {}
-        self._informer = informer
-        self._names = [key.removeprefix(KEY_PREFIX) for key in keys if key.startswith(KEY_PREFIX)]
-        self._unserved: list[str] = []
+    def __init__(self, feature: Feature[EgressTables], keys: Collection[str]) -> None:
+        super().__init__([key for key in keys if key.startswith(KEY_PREFIX)])
+        self._feature, self._informer = feature, feature.informer
 
-    @property
-    def reasons(self) -> tuple[str, ...]:
-        """What the wait is still waiting for."""
-        if self.poll.late and self._informer.egress.is_refused:
-            return (EGRESS_NOT_PERMITTED,)
-        disabled = self._informer.cache.egress.disabled_nodes
-        late = {node: AGENT_DISABLED if node in disabled else reason for node, reason in self.poll.late.items()}
-        return *self._unserved[:MAX_REASONS], *summarize_reasons(late)
+    def describe_progress(self) -> tuple[Iterable[NodeName], tuple[str, ...]]:
+        for node in self.poll.late.keys() & self._feature.tables.disabled_nodes:
+            self.poll.late[node] = AGENT_DISABLED
+        return super().describe_progress()
 
-    async def run(self) -> None:
-        """Wait. The caller must set a timeout."""
-        if not self._names:
+    async def run(self, done: dict[str, ServicesInForce]) -> None:
+        if not self.owned:
             return
         informer = self._informer
         async with informer.turn:
             # A deletion does not concern the nodes that have never enforced the policy.
-            exempt = () if self._policies() else informer.cache.egress.disabled_nodes
+            exempt = () if self._policies() else self._feature.tables.disabled_nodes
             nodes = [NodeName(each) for each in informer.cache.topology.sites if each not in exempt]
-            request = AskEgress(informer.egress.last_change)
+            request = AskEgress(self._feature.last_change)
         fanout, unconnected = Fanout(informer.bus, AGENT_EGRESS, request), set[NodeName]()
         groups = [{group.id for group in policy.groups} for policy in self._policies()]
 
-        def find_obstacle(node: NodeName, response: EgressStatus | Refused) -> str:
-            if isinstance(response, Refused):
-                return response.problem.message
+        def find_obstacle(node: NodeName, response: EgressStatus) -> str:
             if response.obstacles:
                 return response.obstacles[0]
-            self.done[node] = ServicesInForce(True, endpoints=response.endpoints, realised_ns=time.time_ns())
+            done[node] = ServicesInForce(True, endpoints=response.endpoints, realised_ns=time.time_ns())
             working = {group for group, each in response.used.items() if each.gateway}
             if all(some & working for some in groups if not some.isdisjoint(response.used)):
                 return ""
             if node in unconnected:
-                del self.done[node]
+                del done[node]
                 return "no gateway responds to its probes"
             unconnected.add(node)  # asked again once a gateway serves the policy
             return ""
 
         await self.poll.run(fanout, nodes, find_obstacle)
-        await self._wait_for_gateways(request)
+        await self.poll.wait_until_clear(partial(self._find_unserved, request))
         await self.poll.run(fanout, unconnected, find_obstacle)
 
     def _policies(self) -> list[EgressPolicy]:
-        rows = self._informer.cache.egress.rows
-        return [rows[name] for name in self._names if name in rows]
+        rows, names = self._feature.tables.rows, (key.removeprefix(KEY_PREFIX) for key in self.owned)
+        return [rows[name] for name in names if name in rows]
 
-    async def _wait_for_gateways(self, request: AskEgress) -> None:
-        while True:
-            async with self._informer.turn:
-                policies = self._policies()
-            responses = await _ask_gateways(self._informer.bus, policies, request)
-            found = ((each.name, describe_unserved(each, responses)) for each in policies)
-            self._unserved = [f"{display_key(KEY_PREFIX + name)}: {text}" for name, text in found if text]
-            if not self._unserved:
-                return
-            await asyncio.sleep(POLL_SECONDS)
+    async def _find_unserved(self, request: AskEgress) -> list[str]:
+        async with self._informer.turn:
+            policies = self._policies()
+        responses = await _ask_gateways(self._informer.bus, policies, request)
+        found = ((each.name, describe_unserved(each, responses)) for each in policies)
+        return [f"{display_key(KEY_PREFIX + name)}: {text}" for name, text in found if text]

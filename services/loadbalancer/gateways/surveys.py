@@ -5,8 +5,10 @@ from typing import Final
 from cilia.bus.rpc.fanout import Fanout
 from cilia.contracts.gateways import AGENT_GATEWAY_AWAIT, GATEWAY_LABEL, AwaitGateway
 from cilia.contracts.services import BackendState
+from services.loadbalancer.feature import Feature
+from services.loadbalancer.gateways.derivation import GatewayTables
+from services.loadbalancer.gateways.publication import GatewayPublisher
 from services.loadbalancer.gateways.reports import ReplicaPod, Survey
-from services.loadbalancer.informer import Informer
 from services.loadbalancer.tables.cache import Cache
 
 AWAIT_SECONDS: Final = 0.5
@@ -25,12 +27,12 @@ def find_replicas(cache: Cache, gateway: str) -> list[ReplicaPod]:
     return pods
 
 
-def describe_shortage(cache: Cache, gateway: str, pods: list[ReplicaPod]) -> str:
+def describe_shortage(tables: GatewayTables, gateway: str, pods: list[ReplicaPod]) -> str:
     """Return which of a gateway's replicas get no traffic; empty if all do."""
-    workload, service = cache.gateways.workloads.get(gateway), cache.tables.services.get(gateway)
+    workload, service = tables.workloads.get(gateway), tables.cache.tables.services.get(gateway)
     if workload is None or not workload.service:
         return ""
-    if problem := cache.refused_services.get(gateway):
+    if problem := tables.refused_services.get(gateway):
         return problem
     if service is None:
         return f"its Service {gateway} does not exist yet"
@@ -44,11 +46,12 @@ def describe_shortage(cache: Cache, gateway: str, pods: list[ReplicaPod]) -> str
     return "" if service.gateway_nodes else NO_NODE
 
 
-async def survey_replicas(informer: Informer, gateway: str) -> Survey:
+async def survey_replicas(feature: Feature[GatewayTables], publisher: GatewayPublisher, gateway: str) -> Survey:
     """Give a gateway's replicas a moment to serve its current configuration; return their state."""
+    informer = feature.informer
     async with informer.turn:
-        pods, sequence = find_replicas(informer.cache, gateway), informer.gateways.sequence_of(gateway)
-        shortage = describe_shortage(informer.cache, gateway, pods)
+        pods, sequence = find_replicas(informer.cache, gateway), publisher.sequence_of(gateway)
+        shortage = describe_shortage(feature.tables, gateway, pods)
         # The pods of a failed node remain for hours after others have replaced them.
         pods = [each for each in pods if each.is_active or informer.cache.topology.is_live(each.node)]
     fanout = Fanout(informer.bus, AGENT_GATEWAY_AWAIT, AwaitGateway(gateway, sequence, AWAIT_SECONDS))

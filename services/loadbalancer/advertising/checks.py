@@ -12,14 +12,13 @@ from typing import Final
 from msgspec.json import encode
 
 from cilia.bus.rpc.fanout import Fanout
+from cilia.bus.rpc.node_poll import collect_responses
 from cilia.contracts.announcements import AGENT_ANNOUNCED, Announced, CheckAnnounced
-from cilia.contracts.ids import NodeName
 from cilia.runtime.concurrency.notify import finishes_within
-from cilia.runtime.errors import Unavailable
-from cilia.store.kvstore import KvstoreError
 from services.loadbalancer.advertising.conditions import PENDING
+from services.loadbalancer.advertising.derivation import AnnouncementTables
 from services.loadbalancer.advertising.reports import AnnouncementReports
-from services.loadbalancer.informer import Informer
+from services.loadbalancer.feature import Feature
 
 log = logging.getLogger(__name__)
 
@@ -32,8 +31,8 @@ SECONDS_PER_REQUEST, SECONDS_PER_ADDRESS = 0.002, 0.000_01
 class PoolChecks:
     """Keeps the key ``announced`` up to date."""
 
-    def __init__(self, informer: Informer) -> None:
-        self._informer = informer
+    def __init__(self, feature: Feature[AnnouncementTables]) -> None:
+        self._feature, self._informer = feature, feature.informer
         self._delay_seconds = 0.0
 
     async def run(self) -> None:
@@ -44,16 +43,13 @@ class PoolChecks:
             await informer.progressed.wait_until(self._has_work)
             await informer.barrier.wait_for()
             async with informer.turn:
-                tables = informer.cache.advertising
+                tables = self._feature.tables
                 pools = {pool: set[str]().union(*each.values()) for pool, each in tables.expected.groups.items()}
                 nodes = tables.list_announcers()
             self._delay_seconds = 0.0
             found = await reports.check(pools, nodes, asyncio.get_running_loop().time())
-            try:
-                if found != tables.reported:
-                    await informer.etcd.put(informer.keys.announced, encode(found))
-            except (KvstoreError, Unavailable) as error:
-                log.warning("failed to store which pools the nodes announce, will retry: %s", error)
+            if found != tables.reported:
+                await informer.store_records("which pools the nodes announce", {tables.reported_key: encode(found)})
             interval = PENDING_ROUND_SECONDS if PENDING in found.values() or not found else ROUND_SECONDS
             await self._wait_for_round(interval, pools.keys())
 
@@ -61,16 +57,15 @@ class PoolChecks:
         """End early if other pools are to be announced, so that no pool gets an outdated result."""
         informer = self._informer
         await asyncio.sleep(self._delay_seconds)
-        changed = informer.progressed.wait_until(lambda: informer.cache.advertising.expected.groups.keys() != checked)
+        changed = informer.progressed.wait_until(lambda: self._feature.tables.expected.groups.keys() != checked)
         await finishes_within(max(seconds - self._delay_seconds, 0), changed)
 
     def _has_work(self) -> bool:
-        tables = self._informer.cache.advertising
+        tables = self._feature.tables
         return bool(tables.expected.groups or tables.reported)
 
     async def ask(self, nodes: Sequence[str], addresses: Sequence[str]) -> dict[str, Announced | None]:
         """Ask agents which of some addresses they announce."""
         self._delay_seconds += len(nodes) * (SECONDS_PER_REQUEST + len(addresses) * SECONDS_PER_ADDRESS)
-        bus, request = self._informer.bus, CheckAnnounced(tuple(addresses))
-        outcomes = await Fanout(bus, AGENT_ANNOUNCED, request).gather(map(NodeName, nodes), RESPONSE_SECONDS)
-        return {node: each if isinstance(each, Announced) else None for node, each in outcomes.items()}
+        fanout = Fanout(self._informer.bus, AGENT_ANNOUNCED, CheckAnnounced(tuple(addresses)))
+        return {**dict.fromkeys(nodes), **await collect_responses(fanout, nodes, RESPONSE_SECONDS)}

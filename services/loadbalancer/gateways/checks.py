@@ -5,21 +5,18 @@ own task, so that frozen replicas delay no other gateway. Without gateways, the 
 """
 
 import asyncio
-import logging
 from typing import Final
 
 from msgspec.json import encode
 
-from cilia.contracts.gateway_secrets import SecretAccess, access_keys
+from cilia.contracts.gateway_secrets import SecretAccess
 from cilia.model.allocation.catalog import key_of
 from cilia.runtime.concurrency.notify import Wakeup
-from cilia.runtime.errors import Unavailable
-from cilia.store.kvstore import KvstoreError
+from services.loadbalancer.feature import Feature
+from services.loadbalancer.gateways.derivation import GatewayTables
+from services.loadbalancer.gateways.publication import GatewayPublisher
 from services.loadbalancer.gateways.reports import GRACE_SECONDS, Report, digest_of, next_report
-from services.loadbalancer.informer import Informer
-from services.loadbalancer.serving.surveys import survey_replicas
-
-log = logging.getLogger(__name__)
+from services.loadbalancer.gateways.surveys import survey_replicas
 
 ROUND_SECONDS: Final = 5.0
 SECONDS_PER_GATEWAY: Final = 0.05
@@ -31,24 +28,24 @@ RETRY_SECONDS: Final = 1.0
 class GatewayChecks:
     """Keeps the records of all gateways up to date."""
 
-    def __init__(self, informer: Informer) -> None:
-        self._informer = informer
+    def __init__(self, feature: Feature[GatewayTables], publisher: GatewayPublisher) -> None:
+        self._feature, self._informer, self._publisher = feature, feature.informer, publisher
         self._due: dict[str, Wakeup] = {}
-        informer.gateways.reconfigured.subscribe(self._wake)
+        publisher.reconfigured.subscribe(self._wake)
 
     async def run(self) -> None:
         """Run until cancelled."""
         informer, tasks = self._informer, dict[str, asyncio.Task[None]]()
         await informer.ready.wait()
         self._due.clear()
-        informer.records_due.set()
+        self._publisher.records_due.set()
         async with asyncio.TaskGroup() as group:
             is_done = True
             while True:
-                await informer.records_due.wait(None if is_done else RETRY_SECONDS)
+                await self._publisher.records_due.wait(None if is_done else RETRY_SECONDS)
                 await informer.barrier.wait_for()
                 async with informer.turn:
-                    gateways, writes = set(informer.cache.gateways.workloads), self._plan_records()
+                    gateways, writes = set(self._feature.tables.workloads), self._plan_records()
                 for gateway in tasks.keys() - gateways:
                     tasks.pop(gateway).cancel()
                     del self._due[gateway]
@@ -62,21 +59,19 @@ class GatewayChecks:
             due.set()
 
     def _plan_records(self) -> dict[str, bytes | None]:
-        keys, tables = self._informer.keys, self._informer.cache.gateways
+        keys, tables = self._feature.tables.keys, self._feature.tables
         wanted = {
             gateway: SecretAccess(each.source or key_of(gateway), each.secrets, each.is_imported)
             for gateway, each in tables.workloads.items()
             if each.secrets
         }
         writes: dict[str, bytes | None] = {
-            access_keys(keys) + name: encode(each) for name, each in wanted.items() if tables.access.get(name) != each
+            keys.access + name: encode(each) for name, each in wanted.items() if tables.access.get(name) != each
         }
         if tables.stored_settings != tables.own_settings and (tables.is_used or tables.stored_settings):
-            writes[keys.gateway_settings] = encode(tables.own_settings)
-        writes |= dict.fromkeys(access_keys(keys) + name for name in tables.access.keys() - wanted.keys())
-        return writes | dict.fromkeys(
-            keys.gateway_reports + name for name in tables.reports.keys() - tables.workloads.keys()
-        )
+            writes[keys.settings] = encode(tables.own_settings)
+        writes |= dict.fromkeys(keys.access + name for name in tables.access.keys() - wanted.keys())
+        return writes | dict.fromkeys(keys.reports + name for name in tables.reports.keys() - tables.workloads.keys())
 
     async def _check(self, gateway: str, due: Wakeup) -> None:
         informer, now = self._informer, asyncio.get_running_loop().time
@@ -86,11 +81,11 @@ class GatewayChecks:
                 await informer.barrier.wait_for()
                 sound_at = now()
             async with informer.turn:
-                tables = informer.cache.gateways
+                tables = self._feature.tables
                 stored, listeners = tables.reports.get(gateway), [*map(digest_of, tables.listeners[gateway].values())]
-            survey = await survey_replicas(informer, gateway)
+            survey = await survey_replicas(self._feature, self._publisher, gateway)
             report = next_report(stored or Report(), survey, listeners, now() - sound_at)
-            is_done = report == stored or await self._write({informer.keys.gateway_reports + gateway: encode(report)})
+            is_done = report == stored or await self._write({tables.keys.reports + gateway: encode(report)})
             is_settled = is_done and (survey.is_served or now() - sound_at > GRACE_SECONDS)
             await asyncio.sleep(GAP_SECONDS)
             await due.wait(
@@ -100,16 +95,4 @@ class GatewayChecks:
                 sound_at = now()
 
     async def _write(self, writes: dict[str, bytes | None]) -> bool:
-        """Store or delete (None) records. Return False if that must be repeated."""
-        informer = self._informer
-        if informer.barrier.is_recovering:
-            return False
-        try:
-            await informer.etcd.delete_many([key for key, value in writes.items() if value is None])
-            await informer.reach_in_time(
-                await informer.etcd.put_many((key, value) for key, value in writes.items() if value)
-            )
-        except (KvstoreError, Unavailable) as error:
-            log.warning("failed to store the state of gateways, will retry: %s", error)
-            return False
-        return True
+        return await self._informer.store_records("the state of gateways", writes)

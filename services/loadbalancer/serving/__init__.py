@@ -1,1 +1,0 @@
-"""Checks that the replicas of gateways serve their configuration, and grants them their secrets."""
