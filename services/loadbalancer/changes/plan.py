@@ -8,7 +8,7 @@ from typing import Final, NamedTuple
 
 from msgspec import Struct
 
-from cilia.client.formatting import count, join_few
+from cilia.client.formatting import count
 from cilia.contracts.kinds import edition_of
 from cilia.contracts.loadbalancer import MapForecast
 from cilia.contracts.origins import is_imported
@@ -28,6 +28,7 @@ from cilia.model.allocation.networks import Networks
 from cilia.model.allocation.pod_pools import PoolConflict
 from cilia.runtime.concurrency.time_slice import Steps
 from cilia.runtime.net.spans import Span, ip_to_int
+from cilia.runtime.text.lists import join_few
 from cilia.store.replica.origins import OtherOrigin
 from services.loadbalancer.changes.admission import admit, slices_after
 from services.loadbalancer.changes.warnings import MAX_WARNINGS, warnings_of

@@ -5,9 +5,9 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from cilia.client.formatting import join_few
 from cilia.contracts.announcements import Condition
 from cilia.contracts.egress import EgressPolicy, EgressStatus, GatewayGroup
+from cilia.runtime.text.lists import join_few
 
 Responses = Mapping[str, EgressStatus]
 MAX_DETAILS: Final = 3
