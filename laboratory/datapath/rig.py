@@ -320,7 +320,10 @@ def version_word(
     named_only: int = 0,
     every_pod: int = 0,
 ) -> int:
-    (word,) = struct.unpack("=Q", PolicyVersion(revision, entry_set, int(audit), named_only, every_pod, shapes).pack())
+    version = PolicyVersion(
+        revision, entry_set, int(audit), named_only, every_pod, has_names=0, proxied=0, shapes=shapes
+    )
+    (word,) = struct.unpack("=Q", version.pack())
     return int(word)
 
 
