@@ -243,7 +243,7 @@ SUITES: Final = _with_paths(
     ),
     Suite(
         "upgrade",
-        "upgrades from every release, and rollbacks",
+        "an upgrade from 0.4 and a rollback; the stored data of every release",
         "python -m tests.cluster.upgrade --rounds 2",
         10,
         missing_data=check_releases,

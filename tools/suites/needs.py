@@ -7,6 +7,7 @@ import subprocess
 from pathlib import Path
 
 from laboratory.corpus import HOW_TO_GET, find_corpus
+from laboratory.programs.former_tree import PREVIOUS
 
 
 def check_corpus(root: Path) -> str:
@@ -16,8 +17,7 @@ def check_corpus(root: Path) -> str:
 
 
 def check_releases(root: Path) -> str:
-    """Check for the commits of all releases."""
-    for release in sorted(path.stem for path in root.glob("tools/interface/releases/*.txt")):
-        if subprocess.run(["git", "cat-file", "-e", release], cwd=root, capture_output=True, check=False).returncode:
-            return f"needs the commit of release {release}: run 'git fetch --unshallow'"
+    """Check for the commit of the previous release."""
+    if subprocess.run(["git", "cat-file", "-e", PREVIOUS], cwd=root, capture_output=True, check=False).returncode:
+        return f"needs the commit of release {PREVIOUS}: run 'git fetch --unshallow'"
     return ""

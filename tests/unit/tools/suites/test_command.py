@@ -108,8 +108,6 @@ def test_leaked_resources_fail_only_the_test_suite_that_leaked_them(run):
 @pytest.mark.parametrize("arguments", ["--ci", ""])
 def test_test_suite_without_data_is_skipped_with_instructions(run, root, monkeypatch, check, advice, arguments):
     monkeypatch.setenv("CILIA_CORPUS", str(root / "absent"))
-    (root / "tools/interface/releases").mkdir(parents=True)
-    (root / "tools/interface/releases/12a859c.txt").touch()
     code, table = run(arguments, long("false", missing_data=check))
     assert code == 0
     assert table[0].startswith("long cannot run here needs the")
