@@ -9,6 +9,18 @@ from pathlib import Path
 from typing import Final
 
 LIBRARY: Final = Path(__file__).with_name("native") / "libcilia-envoy.so"
+TESTED_SERIES: Final = ((1, 37), (1, 38), (1, 39), (1, 40))
+"""The versions of Envoy into which the library may be loaded, because it relies on the order of
+their system calls. Its tests run with each of them.
+"""
+
+
+def check_series(series: tuple[int, int]) -> str:
+    """Return why the library must not be loaded into a version of Envoy, or the empty string."""
+    if series in TESTED_SERIES:
+        return ""
+    found, first, last = ("{}.{}".format(*each) for each in (series, TESTED_SERIES[0], TESTED_SERIES[-1]))
+    return f"it is Envoy {found}, with which HTTP and TLS rules are not tested; install {first} to {last}"
 
 
 @cache

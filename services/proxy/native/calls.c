@@ -40,7 +40,7 @@ EXPORTED int accept4(int listener, __SOCKADDR_ARG address, socklen_t *bytes, int
 	int fd = syscall(SYS_accept4, listener, peer, bytes, flags);
 
 	if (fd >= 0 && peer && (peer->sa_family == AF_INET || peer->sa_family == AF_INET6))
-		on_accept(fd);
+		on_accept(fd, peer, *bytes);
 	return fd;
 }
 

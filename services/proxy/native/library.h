@@ -31,7 +31,7 @@ struct frames {
 };
 
 /* pairs.c: events of Envoy's descriptors. Those of other descriptors are ignored. */
-void on_accept(int fd);
+void on_accept(int fd, const void *peer, size_t bytes);
 void on_http_socket(int fd, bool is_clear);
 bool on_connect(int fd, const void *server);
 uint32_t on_watch(int fd, uint32_t events);

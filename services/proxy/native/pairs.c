@@ -3,7 +3,11 @@
  *
  * An end must not overtake the data that Envoy still buffers. It is therefore passed on only when
  * the pair has settled: Envoy's event loop has nothing left to do for it, and the last write was
- * complete. */
+ * complete.
+ *
+ * Envoy does not say for which client it connects. That is the client whose socket it has used
+ * last, unless it takes a pipelined request from its buffer, which needs no system call. A pair
+ * therefore needs matching addresses, and is certain only if no other client can be meant. */
 #include <errno.h>
 #include <netinet/in.h>
 #include <poll.h>
@@ -27,6 +31,7 @@ struct end {
 	bool is_reading; /* false while Envoy holds data that it cannot process yet */
 	bool is_blocked; /* the last write was incomplete */
 	bool is_clear;   /* a server's socket without TLS */
+	bool is_certain; /* a server's socket that cannot belong to another client */
 	struct end *client;
 	/* A client has several servers while an HTTP/2 connection is full or drains. */
 	LIST_HEAD(, end) servers;
@@ -40,12 +45,15 @@ struct end {
 	bool is_ending;  /* Envoy may read the end of the stream, and will then close */
 	bool is_dropped; /* Envoy's output is discarded */
 	struct frames frames;
+	struct sockaddr_in6 source, destination; /* or sockaddr_in */
 };
 
 static struct end ends[MAX_SOCKETS];
+/* The clients for which Envoy may still have work: an end to pass on, or a buffered request. */
 static __thread LIST_HEAD(, end) unsettled;
-/* The client on whose behalf Envoy has read last, in this turn of the loop. */
+/* The client whose pair Envoy has used last in this turn of the loop, and at which of its ends. */
 static __thread struct end *current;
+static __thread enum role current_role;
 
 static struct end *find(int fd)
 {
@@ -57,13 +65,28 @@ static int fd_of(const struct end *end)
 	return end - ends;
 }
 
-static void note_activity(struct end *client)
+static void set_current(const struct end *end)
 {
-	if (!client->has_fin && !client->has_lost_server)
-		return;
+	current = end->client;
+	current_role = end->role;
+}
+
+static bool has_end(const struct end *client)
+{
+	return client->has_fin || client->has_lost_server;
+}
+
+static void unsettle(struct end *client)
+{
 	if (!client->turns_left)
 		LIST_INSERT_HEAD(&unsettled, client, link);
 	client->turns_left = SETTLING_TURNS;
+}
+
+static void note_activity(struct end *client)
+{
+	if (has_end(client))
+		unsettle(client);
 }
 
 /* Wake Envoy, and let it read the end of the stream. This does not suit a client, because the
@@ -118,7 +141,7 @@ int on_wait(bool is_idle, struct epoll_event *events, int count)
 			continue;
 		client->turns_left = 0;
 		LIST_REMOVE(client, link);
-		if (!client->is_ending && settle(client)) {
+		if (has_end(client) && !client->is_ending && settle(client)) {
 			client->is_ending = true;
 			events[added++] = (struct epoll_event){EPOLLIN, {.fd = fd_of(client)}};
 		}
@@ -126,10 +149,13 @@ int on_wait(bool is_idle, struct epoll_event *events, int count)
 	return added;
 }
 
-void on_accept(int fd)
+void on_accept(int fd, const void *peer, size_t bytes)
 {
-	if (fd < MAX_SOCKETS)
-		ends[fd] = (struct end){.role = CLIENT, .client = &ends[fd]};
+	if (fd >= MAX_SOCKETS)
+		return;
+	ends[fd] = (struct end){.role = CLIENT, .client = &ends[fd]};
+	memcpy(&ends[fd].source, peer, bytes);
+	getsockname(fd, &ends[fd].destination, &(socklen_t){sizeof(ends[fd].destination)});
 }
 
 void on_http_socket(int fd, bool is_clear)
@@ -150,13 +176,34 @@ static bool is_same_host(const void *first, const void *second)
 		   : IN6_ARE_ADDR_EQUAL(&first6->sin6_addr, &second6->sin6_addr);
 }
 
+/* Envoy connects from its client's address, but from another port. */
+static bool has_addresses(const struct end *client, const void *source, const void *server)
+{
+	return is_same_host(&client->source, source) &&
+	       is_same_host(&client->destination, server) &&
+	       client->destination.sin6_port == ((const struct sockaddr_in *)server)->sin_port;
+}
+
+/* Return a client besides `current` for whose buffered request Envoy may be connecting, or NULL. */
+static struct end *find_rival(const void *source, const void *server)
+{
+	struct end *client;
+
+	LIST_FOREACH (client, &unsettled, link)
+		if (client != current && !client->is_reading &&
+		    has_addresses(client, source, server))
+			break;
+	return client;
+}
+
 /* Leave an HTTP/1 client with one server connection; returns true if `next` has got the old one.
  *
  * If several clients are the first to reach a server, Envoy moves each of them to another pool for
- * its second request. That must not interrupt an authentication such as NTLM. */
+ * its second request. That must not interrupt an authentication such as NTLM. In any doubt the
+ * client goes on with the new connection, because the old one may be another client's. */
 static bool hand_over(struct end *old, struct end *next)
 {
-	if (old->is_ending)
+	if (old->is_ending || !old->is_certain || !next->is_certain)
 		return false;
 	bool is_kept = old->is_clear && next->is_clear &&
 		       !poll(&(struct pollfd){.fd = fd_of(old), .events = POLLIN}, 1, 0) &&
@@ -168,22 +215,25 @@ static bool hand_over(struct end *old, struct end *next)
 
 /* Return true if the socket is connected already.
  *
- * Envoy connects while it handles the read of a request, or the end of the previous connection to
- * the server. It has no retries, which would connect from a timer. */
+ * Envoy connects while it handles a request, or the end of the previous connection to the server.
+ * It has no retries, which would connect from a timer. */
 bool on_connect(int fd, const void *server)
 {
-	struct sockaddr_in6 wanted = {};
-	struct end *old;
+	struct sockaddr_in6 source = {};
+	struct end *client, *rival, *old;
 
-	if (fd < 0 || fd >= MAX_SOCKETS || ends[fd].role != SERVER || ends[fd].client || !current)
+	if (fd < 0 || fd >= MAX_SOCKETS || ends[fd].role != SERVER || ends[fd].client)
 		return false;
-	getsockname(fd_of(current), &wanted, &(socklen_t){sizeof(wanted)});
-	if (!is_same_host(&wanted, server))
+	getsockname(fd, &source, &(socklen_t){sizeof(source)});
+	rival = find_rival(&source, server);
+	client = current && has_addresses(current, &source, server) ? current : rival;
+	if (!client)
 		return false;
-	old = LIST_FIRST(&current->servers);
-	ends[fd].client = current;
-	LIST_INSERT_HEAD(&current->servers, &ends[fd], link);
-	return old && current->is_http1 && hand_over(old, &ends[fd]);
+	old = LIST_FIRST(&client->servers);
+	ends[fd].client = client;
+	ends[fd].is_certain = !rival && current_role == CLIENT;
+	LIST_INSERT_HEAD(&client->servers, &ends[fd], link);
+	return old && client->is_http1 && hand_over(old, &ends[fd]);
 }
 
 /* Return the events to wait for. With EPOLLRDHUP, a FIN would make Envoy drop a pending request. */
@@ -205,7 +255,7 @@ ssize_t on_read(int fd, const struct iovec *first, ssize_t result)
 
 	if (!end)
 		return result;
-	current = end->client;
+	set_current(end);
 	if (end->role == CLIENT && end->is_ending)
 		return 0;
 	if (end->role == CLIENT && result > 0 && !end->has_read) {
@@ -244,6 +294,9 @@ void on_write(int fd, struct output output, ssize_t result)
 
 	if (!end)
 		return;
+	set_current(end);
+	if (end->role == CLIENT && !end->is_reading) /* a buffered request may follow a response */
+		unsettle(end);
 	end->is_blocked = result < (ssize_t)output_bytes(output);
 	if (result > 0) {
 		if (end->role == SERVER && !end->has_written)
@@ -275,7 +328,7 @@ bool on_close(int fd)
 			current = NULL;
 	} else if (end->client) {
 		LIST_REMOVE(end, link);
-		current = end->client;
+		set_current(end);
 		current->has_lost_server = true;
 		note_activity(current);
 	}

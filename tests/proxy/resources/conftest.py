@@ -6,6 +6,7 @@ from pathlib import Path
 
 import pytest
 
+from laboratory.programs.envoy import envoy_path
 from tests.proxy.resources.peers import Server
 from tests.proxy.resources.rig import Rig
 
@@ -13,8 +14,13 @@ _PORTS = itertools.count(2000)
 
 
 @pytest.fixture(scope="module")
-def rig():
-    with tempfile.TemporaryDirectory() as directory, Rig(Path(directory)) as made:
+def program():
+    return envoy_path()
+
+
+@pytest.fixture(scope="module")
+def rig(program):
+    with tempfile.TemporaryDirectory() as directory, Rig(Path(directory), program) as made:
         made.start()
         yield made
 

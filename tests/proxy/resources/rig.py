@@ -9,13 +9,15 @@ import socket
 import subprocess
 from contextlib import ExitStack
 
+import pytest
+
 from cilia.contracts.layer7 import HttpRule, Layer7, Layer7Rule, Unmatched
 from cilia.envoy.access_log import parse_line
 from cilia.model.http.files import ACCESS_LOG, Listener, ProxySettings
 from cilia.runtime.net.netns import inside, new_netns
-from laboratory.programs.envoy import envoy_path
+from laboratory.kubernetes.binaries import CACHE
 from laboratory.wait import block_until
-from services.proxy.library import LIBRARY
+from services.proxy.library import LIBRARY, TESTED_SERIES
 from services.proxy.resources import bootstrap, resources_for, shared_resources
 from tests.proxy.resources.xds import TYPES, Xds
 
@@ -24,14 +26,22 @@ SERVER = {4: "10.0.2.2", 6: "fd00:2::2"}
 SETTINGS = ProxySettings(envoy="envoy", workers=2, versions=(4, 6), pin_directory="", ingress_block=1, mtu_bytes=1500)
 
 
+@pytest.fixture(scope="module", name="program", params=["{}.{}".format(*each) for each in TESTED_SERIES])
+def each_tested_envoy(request):
+    """A module that imports this fixture runs with each version of Envoy that gets the library."""
+    found = sorted(CACHE.glob(f"envoy-{request.param}.*/envoy/_bin/envoy"))
+    assert found, f"Envoy {request.param} is missing; run tools/bootstrap http"
+    return found[-1]
+
+
 def allow(*, cookie=1, **conditions):
     return Layer7Rule(cookie=cookie, http=(HttpRule(**conditions),))
 
 
 class Rig(ExitStack):
-    def __init__(self, directory):
+    def __init__(self, directory, program):
         super().__init__()
-        self.directory = directory
+        self.directory, self._program = directory, program
         self.listeners = {}
 
     def start(self):
@@ -104,7 +114,7 @@ class Rig(ExitStack):
         options = "--concurrency 2 --disable-hot-restart --drain-time-s 1 --file-flush-interval-msec 50 -l warn"
         files = ("-c", self.directory / "envoy.json", "--log-path", self.directory / "envoy.log")
         self._serve()
-        self.envoy = self.spawn(self.proxy, "env", f"LD_PRELOAD={LIBRARY}", envoy_path(), *files, *options.split())
+        self.envoy = self.spawn(self.proxy, "env", f"LD_PRELOAD={LIBRARY}", self._program, *files, *options.split())
         block_until(lambda: self.run(self.proxy, "ss", "-Hltn") or self.xds.rejections or self.envoy.poll())
         self._wait()
 

@@ -13,7 +13,7 @@ from h2.connection import H2Connection
 
 from laboratory.wait import block_until
 from tests.proxy.resources.peers import OK, accept, ask, read_until, request
-from tests.proxy.resources.rig import allow
+from tests.proxy.resources.rig import allow, each_tested_envoy  # noqa: F401
 
 HEADERS, RST_STREAM, GOAWAY = 1, 3, 7
 REFUSED_STREAM = bytes([0, 0, 0, 7])
