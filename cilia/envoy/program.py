@@ -25,10 +25,12 @@ class EnvoyProgram:
 
     Attributes:
         exists: The last check found a file.
+        series: The major and minor version of the last usable program.
     """
 
     def __init__(self) -> None:
         self.exists = False
+        self.series = (0, 0)
         self._file: tuple[object, ...] = ()
         self._problem, self._retry_at = "", 0.0
 
@@ -41,10 +43,27 @@ class EnvoyProgram:
         """Start a program, and return why it is unusable, or the empty string. It blocks."""
         self._file, path = _fingerprint(name), _find_program(name)
         self.exists = bool(path)
-        problem = _check_version(path) if path else "no such program"
+        problem = self._check_version(path) if path else "no such program"
         self._problem = problem and f"proxy.envoy = '{name}': {problem}"
         self._retry_at = time.monotonic() + RETRY_SECONDS if problem else float("inf")
         return self._problem
+
+    def _check_version(self, path: str) -> str:
+        try:
+            done = _run_version(path)
+        except OSError as error:
+            advice = "it must be a program that all users may execute"
+            return f"user {ENVOY_USER} cannot run it ({error.strerror}); {advice}"
+        except subprocess.TimeoutExpired:
+            return f"it did not print its version within {TIMEOUT_SECONDS:.0f} s"
+        if done.returncode:
+            return f"it exited with code {done.returncode} when asked for its version: {done.stderr.strip()[-200:]!r}"
+        if not (found := _VERSION_RE.search(done.stdout)):
+            return f"it is not Envoy, because --version printed {done.stdout.strip()[:80]!r}"
+        if (series := (int(found[2]), int(found[3]))) < MIN_VERSION:
+            return f"it is Envoy {found[1]}; install {MIN_VERSION[0]}.{MIN_VERSION[1]} or later"
+        self.series = series
+        return ""
 
 
 def _find_program(name: str) -> str:
@@ -56,22 +75,6 @@ def _fingerprint(name: str) -> tuple[object, ...]:
         file = os.stat(_find_program(name))
         return name, file.st_ino, file.st_size, file.st_mode, file.st_ctime_ns
     return (name,)
-
-
-def _check_version(path: str) -> str:
-    try:
-        done = _run_version(path)
-    except OSError as error:
-        return f"user {ENVOY_USER} cannot run it ({error.strerror}); it must be a program that all users may execute"
-    except subprocess.TimeoutExpired:
-        return f"it did not print its version within {TIMEOUT_SECONDS:.0f} s"
-    if done.returncode:
-        return f"it exited with code {done.returncode} when asked for its version: {done.stderr.strip()[-200:]!r}"
-    if not (found := _VERSION_RE.search(done.stdout)):
-        return f"it is not Envoy, because --version printed {done.stdout.strip()[:80]!r}"
-    if (int(found[2]), int(found[3])) < MIN_VERSION:
-        return f"it is Envoy {found[1]}; install {MIN_VERSION[0]}.{MIN_VERSION[1]} or later"
-    return ""
 
 
 def _run_version(path: str) -> subprocess.CompletedProcess[str]:

@@ -22,7 +22,7 @@ from cilia.runtime.errors import Failure
 from cilia.runtime.net.netns import inside, new_netns
 from services.proxy.command import envoy_command, fingerprint
 from services.proxy.instance import EnvoyInstance
-from services.proxy.library import lacks_library
+from services.proxy.library import check_series, lacks_library
 from services.proxy.namespace import Namespace
 from services.proxy.process import EnvoyProcess
 
@@ -141,6 +141,8 @@ class EnvoyFleet:
     async def _start(self, settings: ProxySettings) -> None:
         if problem := await self._program.check(settings.envoy):
             raise Failure(problem)
+        if problem := check_series(self._program.series):
+            raise Failure(f"proxy.envoy = '{settings.envoy}': {problem}")
         free = set(range(MAX_ENVOYS)) - {each.process.slot for each in self.instances}
         if not free:
             min(self.active, key=lambda each: each.record.turn).fail("was killed to make room for a new one")

@@ -110,6 +110,22 @@ def test_broken_envoy_binary_leaves_old_envoy_serving(node, tmp_path):
         assert node.status().problems == ()
 
 
+def test_envoy_of_an_untested_version_is_reported_and_never_started(node, tmp_path):
+    version = 'echo "envoy  version: 0a1b/1.99.0/Clean/RELEASE/BoringSSL"'
+    untested = install(tmp_path / "envoy", f'[ "$1" = --version ] && {version} || exec {envoy_path()} "$@"')
+    problem = "it is Envoy 1.99, with which HTTP and TLS rules are not tested; install 1.37 to 1.40"
+    node.write(listener("/a"), envoy=untested)
+    node.start()
+    assert node.wait_for_problem(f"{problem}; proxied ports refuse connections").generation == 0
+    assert node.envoys() == []
+    node.write(listener("/a"), envoy=str(envoy_path()))
+    node.wait_until_served()
+    before = node.envoys()
+    node.apply(listener("/b"), envoy=untested)
+    node.wait_for_problem(f"{problem}; the previous Envoy still serves connections")
+    assert (node.get("/a"), node.get("/b"), node.envoys()) == (403, 200, before)
+
+
 def test_dead_or_frozen_envoy_is_reported_and_restarted(node):
     node.serve(listener("/a"))
     (first,) = node.envoys()
