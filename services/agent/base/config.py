@@ -21,7 +21,7 @@ from cilia.contracts.names import LABEL_IN_WORDS, is_label, is_subdomain, node_n
 from cilia.runtime.configuration.config import Sources
 from cilia.runtime.diagnostics.logs import LogConfig
 from cilia.runtime.diagnostics.telemetry import TelemetryConfig
-from services.agent.base.datapath.loader.settings import MapSizes
+from services.agent.base.datapath.loader.settings import Dispatch, MapSizes
 from services.agent.base.validation import (
     MAX_INTERVAL_SECONDS,
     MAX_MAP_ENTRIES,
@@ -30,7 +30,7 @@ from services.agent.base.validation import (
     refuse,
     split_server,
 )
-from services.agent.core.balancer.settings import BalancerConfig, Dispatch
+from services.agent.core.balancer.settings import BalancerConfig
 from services.agent.core.conntrack.settings import TimeoutConfig
 from services.agent.core.flows.settings import FlowMetricsConfig
 from services.agent.features.cni.settings import CniConfig

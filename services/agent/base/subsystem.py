@@ -1,12 +1,13 @@
-"""Base class of the agent's subsystems.
+"""Base class of the agent's subsystems, and the groups in which they are opened.
 
-A subsystem is the main object of a feature. Its constructor takes the subsystems that it needs and
-subscribes to their signals. ``__main__`` lists the subsystems, the supervisor runs their loops, and
-the API serves their calls, statuses and metrics.
+A subsystem is a main object of the core or of a feature. Its constructor takes the subsystems that
+it needs and subscribes to their signals. The supervisor runs the subsystems' loops, and the API
+serves their calls, statuses and metrics.
 """
 
 import asyncio
 from collections.abc import Callable, Iterable, Mapping
+from contextlib import AsyncExitStack, closing
 from functools import partial
 from typing import Protocol, TypeVar
 
@@ -18,6 +19,7 @@ from cilia.runtime.process.lifecycle import Loop
 from services.agent.base.config import Config
 
 R = TypeVar("R", bound="Closable")
+S = TypeVar("S", bound="Subsystem")
 MapEntryCounters = Mapping[str, Callable[[], int]]
 """Map name -> its number of entries, where a subsystem knows that without counting."""
 
@@ -89,6 +91,42 @@ class Subsystem:
         """Close the owned resources, newest first. The kernel's state remains."""
         for resource in reversed(self._owned):
             resource.close()
+
+
+class Group:
+    """The subsystems of one feature, or of the core.
+
+    Attributes:
+        subsystems: Their loops start in this order, and the status lists them in this order.
+        stack: Closes the subsystems and their other resources, newest first.
+    """
+
+    def __init__(self) -> None:
+        self.subsystems: list[Subsystem] = []
+        self.stack = AsyncExitStack()
+
+    def add(self, subsystem: S) -> S:
+        """Add a subsystem, and return it."""
+        self.subsystems.append(self.stack.enter_context(closing(subsystem)))
+        return subsystem
+
+
+class Groups:
+    """The agent's groups, in the order in which they were opened. ``stack`` closes them."""
+
+    def __init__(self, stack: AsyncExitStack) -> None:
+        self.by_name: dict[str, Group] = {}
+        self._stack = stack
+
+    def create(self, name: str) -> Group:
+        """Return a new, empty group. A feature's group has the name of its folder."""
+        self.by_name[name] = group = Group()
+        self._stack.push_async_exit(group.stack)
+        return group
+
+    def subsystems(self) -> list[Subsystem]:
+        """Return the subsystems that have been added so far."""
+        return [each for group in self.by_name.values() for each in group.subsystems]
 
 
 def merge_loops(subsystems: Iterable[Subsystem]) -> dict[str, Loop]:

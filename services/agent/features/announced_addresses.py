@@ -16,7 +16,8 @@ from cilia.runtime.concurrency.notify import AsyncSignal, Signal
 from cilia.runtime.errors import Refused
 from cilia.runtime.process.lifecycle import Loop
 from cilia.table.subscriber import TableSubscriber
-from services.agent.base.subsystem import Subsystem
+from services.agent.base.subsystem import Group, Subsystem
+from services.agent.core.assembly import Core
 from services.agent.core.balancer.change_check import ChangeCheck
 
 
@@ -91,3 +92,10 @@ class AnnouncementsSubsystem(Subsystem):
             self._row = row
             if not row.unknown:
                 self.changed.emit(row)
+
+
+def open_announced_addresses(core: Core, group: Group) -> AnnouncementsSubsystem:
+    """Open the feature. The load balancer's check of a change includes the announcers."""
+    announced = group.add(AnnouncementsSubsystem(core.bus, core.config.node))
+    core.balancer.checking_change.subscribe(announced.check_change)
+    return announced

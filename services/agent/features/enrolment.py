@@ -6,7 +6,8 @@ from cilia.runtime.configuration.servers_file import ServersFile
 from cilia.runtime.pki.applicant import Applicant
 from cilia.runtime.process.lifecycle import Loop
 from services.agent.base.config import Config
-from services.agent.base.subsystem import Subsystem
+from services.agent.base.subsystem import Group, Subsystem
+from services.agent.core.assembly import Core
 
 
 class EnrolmentSubsystem(Subsystem):
@@ -25,3 +26,8 @@ class EnrolmentSubsystem(Subsystem):
             "issuers": file.follow,
             "certificate": lambda: applicant.keep_renewed(lambda: file.servers.issuers, file.changed),
         }
+
+
+def open_enrolment(core: Core, group: Group) -> None:
+    """Open the feature."""
+    group.add(EnrolmentSubsystem(core.config))

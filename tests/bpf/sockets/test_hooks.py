@@ -17,8 +17,8 @@ from laboratory.runtimes.cgroups import remove_empty
 from laboratory.service_maps import service_view, set_services
 from services.agent.base.datapath.loader import socket_hooks
 from services.agent.base.datapath.loader.attachments import SOCKET_LINKS, drop_all_links
+from services.agent.base.datapath.loader.settings import SocketScope
 from services.agent.base.datapath.loader.socket_hooks import HOOKS, is_hooked, top_cgroup
-from services.agent.core.balancer.settings import SocketScope
 from services.agent.programs import teardown
 from tests.bpf.sockets.node import ONE, VIP4, Node
 

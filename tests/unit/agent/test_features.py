@@ -1,14 +1,19 @@
 """Tests that the agent's features connect themselves when they are opened."""
 
+import pkgutil
 from contextlib import AsyncExitStack
 
 import pytest
 
+import services.agent.features
 from cilia.contracts.agent import AgentStatus
 from cilia.runtime.diagnostics.metrics import Metrics
 from laboratory.simulation.kernel.node import MemoryNode
-from services.agent.__main__ import open_subsystems
+from services.agent.__main__ import open_features, open_subsystems
 from services.agent.base.config import Config
+from services.agent.base.subsystem import Groups
+from services.agent.core.assembly import open_core
+from services.agent.features.cni.deletions import SavedDeletions
 from tests.fakes.bus import Broker
 
 
@@ -41,3 +46,19 @@ async def test_drift_checks_registered_after_the_drift_subsystem_get_loops(featu
 async def test_no_two_features_set_the_same_status_field(features):
     names = [name for each in features.values() for name in each.status_fields()]
     assert len(names) == len(set(names) & set(AgentStatus.__struct_fields__)) > 0
+
+
+async def test_each_feature_has_a_group_with_only_the_subsystems_of_its_folder(tmp_path):
+    config = Config(
+        node="node1", ipv4="192.0.2.1", state_directory=str(tmp_path), egress_gateway=True, host_firewall=True
+    )
+    async with AsyncExitStack() as stack:
+        kernel, groups = MemoryNode(config.ipv4).open_kernel(), Groups(stack)
+        core = await open_core(
+            config, kernel, Broker().bus(), group=Groups(stack).create("core"), before_restore=lambda _: None
+        )
+        open_features(core, groups, SavedDeletions(tmp_path), None)
+    folders = {each.name for each in pkgutil.iter_modules(services.agent.features.__path__)}
+    assert groups.by_name.keys() == folders - {"wireguard"}  # the drivers that encryption uses
+    for name, group in groups.by_name.items():
+        assert {type(each).__module__.split(".")[3] for each in group.subsystems} <= {name}

@@ -17,6 +17,10 @@ FORBIDDEN = (
     "cilia.store.kvstore",
     "cilia.model.policy",
     "laboratory",
+    "services.agent.features.egress.policies",  # these features are imported only if they are on
+    "services.agent.features.host_firewall.subsystem",
+    "services.agent.features.hubble.export",
+    "services.agent.features.hubble.subsystem",
     "aiohttp",
     "cffi",  # at run time the compiled binding needs _cffi_backend alone
     "google.protobuf",

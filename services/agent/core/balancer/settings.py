@@ -1,33 +1,13 @@
 """The agent's ``balancer.*`` settings."""
 
-from enum import StrEnum
 from ipaddress import IPv4Network
 
 from msgspec import Struct
 
+from services.agent.base.datapath.loader.settings import Dispatch, SocketScope
 from services.agent.base.validation import check_address, check_range
 
 MIN_COPY_RATE, MAX_COPY_RATE = 128, 100_000
-
-
-class Dispatch(StrEnum):
-    """How native routing carries an external client's packets to a backend on another node."""
-
-    OPTION = "option"
-    """Packets take the same path as those between pods, and some have an IP option."""
-    TUNNEL = "tunnel"
-    """Packets are tunnelled in VXLAN, so that routers see no IP option."""
-
-
-class SocketScope(StrEnum):
-    """Sockets whose connections to Services are load-balanced by cgroup hooks."""
-
-    OFF = "off"
-    """No sockets, so the node's own processes cannot reach Services."""
-    NODE = "node"
-    """The sockets of the node's own processes."""
-    PODS = "pods"
-    """The sockets of the node and of its pods."""
 
 
 class BalancerConfig(Struct, frozen=True, kw_only=True):

@@ -25,9 +25,9 @@ from cilia.runtime.diagnostics.metrics import Metrics
 from cilia.runtime.process.lifecycle import Loop
 from services.agent.base.config import Config
 from services.agent.base.datapath.kernel import Kernel
+from services.agent.base.datapath.loader.settings import SocketScope
 from services.agent.base.metrics.packets import register_loss_metric
 from services.agent.base.subsystem import Subsystem
-from services.agent.core.balancer.settings import SocketScope
 from services.agent.core.balancer.subsystem import BalancerSubsystem
 from services.agent.core.conntrack.subsystem import ConntrackSubsystem
 from services.agent.core.endpoint.store import Endpoints

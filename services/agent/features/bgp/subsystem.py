@@ -38,7 +38,8 @@ from services.agent.base.config import Config
 from services.agent.base.datapath.kernel import Kernel
 from services.agent.base.datapath.netlink.notifications import Subject
 from services.agent.base.reconcile.plan import Status
-from services.agent.base.subsystem import Subsystem
+from services.agent.base.subsystem import Group, Subsystem
+from services.agent.core.assembly import Core
 from services.agent.core.balancer.change_check import ChangeCheck
 from services.agent.core.balancer.directory import ServiceView
 from services.agent.core.balancer.subsystem import BalancerSubsystem
@@ -364,3 +365,8 @@ def _read_files(directory: Path, names: Collection[str]) -> Passwords:
         except OSError as error:
             passwords.missing[name] = f"failed to read {directory / name}: {error.strerror}"
     return passwords
+
+
+def open_bgp(core: Core, group: Group, announced: AnnouncementsSubsystem) -> BgpSubsystem:
+    """Open the feature."""
+    return group.add(BgpSubsystem(core.config, core.kernel, announced, core.balancer))

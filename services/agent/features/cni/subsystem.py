@@ -19,8 +19,9 @@ from services.agent.base.datapath.kernel import Kernel
 from services.agent.base.datapath.netlink.addresses import read_addresses
 from services.agent.base.datapath.netlink.notifications import Subject
 from services.agent.base.datapath.netlink.queries import ifindex
-from services.agent.base.subsystem import Subsystem
+from services.agent.base.subsystem import Group, Subsystem
 from services.agent.core.api.status import MAX_LISTED_NAMES
+from services.agent.core.assembly import Core
 from services.agent.core.endpoint.store import Pod
 from services.agent.core.endpoint.subsystem import EndpointSubsystem
 from services.agent.core.node.subsystem import NodeSubsystem
@@ -193,3 +194,8 @@ def has_process(pod: Pod) -> bool:
         return os.stat(pod.netns).st_ino in oldest_processes()
     except OSError:
         return False
+
+
+def open_cni(core: Core, group: Group, deletions: SavedDeletions, workloads: WorkloadSubsystem | None) -> None:
+    """Open the feature. ``workloads`` is None without Kubernetes."""
+    group.add(CniSubsystem(core.config, core.kernel, core.node, core.endpoints, deletions, workloads))

@@ -1,19 +1,9 @@
 """The agent's ``dns.*`` settings."""
 
-from enum import StrEnum
-
 from msgspec import Struct
 
+from services.agent.base.datapath.loader.settings import DnsDenial
 from services.agent.base.validation import check_range
-
-
-class DnsDenial(StrEnum):
-    """Response to a DNS query that policy denies."""
-
-    NXDOMAIN = "nxdomain"
-    """The name does not exist. All resolvers then try the rest of their search list."""
-    REFUSED = "refused"
-    """The query is refused, as in Cilium. musl then gives up its search list."""
 
 
 class DnsConfig(Struct, frozen=True, kw_only=True):

@@ -19,9 +19,12 @@ from cilia.runtime.diagnostics.recent import RECENT_SECONDS
 from cilia.runtime.process.lifecycle import Loop
 from services.agent.base.address import pack_ip, parse_packed
 from services.agent.base.datapath.kernel import Kernel
-from services.agent.base.subsystem import MapEntryCounters, Subsystem
+from services.agent.base.subsystem import Group, MapEntryCounters, Subsystem
+from services.agent.core.assembly import Core
 from services.agent.core.conntrack.gc import BATCH_SIZE, SLEEP_SECONDS, ConntrackGc
 from services.agent.core.endpoint.store import Pod
+from services.agent.features.dns.listing import FqdnSubsystem
+from services.agent.features.dns.process import DnsProcessSubsystem
 
 log = logging.getLogger(__name__)
 
@@ -126,3 +129,11 @@ class DnsSubsystem(Subsystem):
 
     def _count_sets(self, name: str) -> int:
         return self._sets.get(name, 0)
+
+
+def open_dns(core: Core, group: Group) -> None:
+    """Open the pods' DNS caches, the configuration of ``cilia-dns``, and the listing of names."""
+    config, kernel = core.config, core.kernel
+    group.add(DnsSubsystem(kernel, core.pods, core.conntrack.gc, host=config.ipv4 if config.host_firewall else ""))
+    group.add(DnsProcessSubsystem(config, kernel, core.policy.reconciler))
+    group.add(FqdnSubsystem(config.node, kernel.objects, core.pods, host=config.ipv4))

@@ -29,7 +29,8 @@ from services.agent.base.config import Config
 from services.agent.base.datapath.kernel import Kernel
 from services.agent.base.datapath.loader.encryption import LOST_PLAN, write_plan
 from services.agent.base.datapath.netlink.notifications import Monitor, Subject
-from services.agent.base.subsystem import Subsystem
+from services.agent.base.subsystem import Group, Subsystem
+from services.agent.core.assembly import Core
 from services.agent.core.endpoint.store import Pod
 from services.agent.core.node.subsystem import NodeSubsystem
 from services.agent.core.routes.table import RT_TABLE_MAIN
@@ -39,6 +40,7 @@ from services.agent.features.encryption.desired import has_missed_a_key
 from services.agent.features.encryption.reconciler import MAX_NAMED, EncryptionReconciler
 from services.agent.features.encryption.sources import PeerSources
 from services.agent.features.encryption.trial_runner import TrialRunner
+from services.agent.features.mesh.subsystem import MeshSubsystem
 
 log = logging.getLogger(__name__)
 
@@ -343,3 +345,12 @@ class EncryptionSubsystem(Subsystem):
             Subject.ROUTES | Subject.RULES, ignores=lambda each: each[HEADER.size + 4] >= RT_TABLE_MAIN
         ) as notifications:
             await notifications.watch(self._wake)
+
+
+def open_encryption(core: Core, group: Group, mesh: MeshSubsystem) -> EncryptionSubsystem:
+    """Open the feature. New pods and a recovery wait for the node's key."""
+    datapath = Datapath(core.config, core.kernel, core.ipcache, core.routes.reconciler, mesh.follower, core.pods)
+    encryption = group.add(EncryptionSubsystem(core.config, core.kernel, core.node, datapath))
+    core.endpoints.lifecycle.before_start.subscribe(encryption.wait_for_key)
+    core.published["keys"] = encryption.is_published
+    return encryption

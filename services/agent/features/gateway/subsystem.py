@@ -17,7 +17,8 @@ from cilia.runtime.concurrency.notify import Signal, Wakeup
 from cilia.runtime.process.lifecycle import Loop
 from cilia.table.subscriber import TableSubscriber
 from services.agent.base.config import Config
-from services.agent.base.subsystem import Subsystem
+from services.agent.base.subsystem import Group, Subsystem
+from services.agent.core.assembly import Core
 from services.agent.core.balancer.subsystem import BalancerSubsystem
 from services.agent.core.endpoint.store import Endpoints, Pod
 from services.agent.core.flows.http.subsystem import HttpFlowSubsystem
@@ -127,3 +128,10 @@ class GatewaySubsystem(Subsystem):
             for change in changes:
                 if gateway := by_shard.get(change.shard):
                     gateway.touch_parts((*change.upserts, *change.removes))
+
+
+def open_gateway(core: Core, group: Group) -> GatewaySubsystem:
+    """Open the feature. The node's confirmation of a new pod waits for the replicas."""
+    gateways = group.add(GatewaySubsystem(core.config, core.node, core.pods, core.balancer, core.http_flows))
+    core.endpoints.holds.confirming_pod.subscribe(gateways.await_client)
+    return gateways

@@ -23,7 +23,8 @@ from cilia.runtime.process.lifecycle import Loop
 from services.agent.base.config import Config
 from services.agent.base.errors import AgentError
 from services.agent.base.keyed_loops import KeyedLoops
-from services.agent.base.subsystem import Subsystem
+from services.agent.base.subsystem import Group, Subsystem
+from services.agent.core.assembly import Core
 from services.agent.core.balancer.directory import ServiceView
 from services.agent.core.balancer.subsystem import BalancerSubsystem
 from services.agent.core.endpoint.lifecycle import EndpointLifecycle
@@ -231,3 +232,8 @@ class GatewayReplicaSubsystem(Subsystem):
         file = (envoy := Path(found or proxy.envoy).absolute()).stat()
         build = f"{BUILD.version} {BUILD.commit} {file.st_size} {file.st_mtime_ns}"
         return ReplicaRecord(name, str(envoy), build, labels, ("--log-format", self._config.log.format))
+
+
+def open_gateway_replicas(core: Core, group: Group, gateways: GatewaySubsystem) -> None:
+    """Open the feature."""
+    group.add(GatewayReplicaSubsystem(core.config, core.pods, core.endpoints.lifecycle, core.balancer, gateways))

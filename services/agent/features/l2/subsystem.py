@@ -13,7 +13,8 @@ from cilia.runtime.process.lifecycle import Loop
 from services.agent.base.address import parse_packed
 from services.agent.base.datapath.kernel import Kernel
 from services.agent.base.datapath.loader.uplinks import Segment
-from services.agent.base.subsystem import Subsystem
+from services.agent.base.subsystem import Group, Subsystem
+from services.agent.core.assembly import Core
 from services.agent.core.balancer.change_check import ChangeCheck
 from services.agent.core.balancer.directory import ServiceDirectory, ServiceView
 from services.agent.core.events.log import EventLog
@@ -139,3 +140,8 @@ class AnnouncerSubsystem(Subsystem):
     def _connection_state(self) -> ConnectionState:
         now = asyncio.get_running_loop().time()
         return self._contact.update_state(now, is_connected=self._bus.connected, is_leaving=self._is_leaving)
+
+
+def open_l2(core: Core, group: Group, announced: AnnouncementsSubsystem) -> None:
+    """Open the feature."""
+    group.add(AnnouncerSubsystem(core.config.cluster, core.kernel, announced, core.balancer.directory, core.events.log))

@@ -20,7 +20,8 @@ from cilia.runtime.process.lifecycle import Loop
 from services.agent.base.address import unpack_ip
 from services.agent.base.config import Config, RoutingMode
 from services.agent.base.datapath.kernel import Kernel
-from services.agent.base.subsystem import Subsystem
+from services.agent.base.subsystem import Group, Subsystem
+from services.agent.core.assembly import Core
 from services.agent.core.balancer.directory import ServiceDirectory, ServiceView
 from services.agent.core.conntrack.gc import ConntrackGc
 from services.agent.core.flows.reader import FlowSignal
@@ -202,3 +203,11 @@ class UsageWatcher:
                 missed.add(event.source if event.hook == Hook.FROM_OVERLAY else event.destination)
         if self._hearing.use_addresses(set(map(unpack_ip, missed))):
             self._follower.sync_subscriptions()
+
+
+def open_mesh(core: Core, group: Group) -> MeshSubsystem:
+    """Open the feature."""
+    conntrack, services, sinks = core.conntrack.gc, core.balancer.directory, core.flows.sinks
+    return group.add(
+        MeshSubsystem(core.config, core.kernel, core.node, core.ipcache, core.routes, conntrack, services, sinks)
+    )

@@ -26,7 +26,8 @@ from cilia.table.shard import Change
 from cilia.table.subscriber import ALL, TableSubscriber
 from services.agent.base.config import Config
 from services.agent.base.dns_status import why_not_serving
-from services.agent.base.subsystem import Subsystem
+from services.agent.base.subsystem import Group, Subsystem
+from services.agent.core.assembly import Core
 from services.agent.core.balancer.change_check import ChangeCheck
 from services.agent.core.balancer.directory import ServiceView
 from services.agent.core.balancer.subsystem import BalancerSubsystem
@@ -34,6 +35,7 @@ from services.agent.core.endpoint.store import Pod
 from services.agent.core.endpoint.subsystem import EndpointSubsystem
 from services.agent.core.node.pool import Addresses
 from services.agent.core.node.subsystem import NodeSubsystem
+from services.agent.features.names.docker import DockerSubsystem
 from services.agent.features.names.records import pod_records, service_records
 from services.agent.features.names.writer import ZoneWriter
 
@@ -42,16 +44,6 @@ _CLIENT: Final = "client:"
 """Prefix of the entries that have the networks of local containers."""
 _POD: Final = "pod:"
 """Prefix of the pods' entries. A Service's entry has its ``namespace/name`` as the key."""
-
-
-def open_names(config: Config, node: NodeSubsystem, balancer: BalancerSubsystem, local: EndpointSubsystem) -> Subsystem:
-    """Return the subsystem. If names are off, remove their files, which stops the resolver."""
-    if config.names.enabled:
-        return NamesSubsystem(config, node, balancer, local)
-    directory = dns_directory(config.state_directory)
-    (directory / NAMES_FILE).unlink(missing_ok=True)
-    shutil.rmtree(directory / ZONE_DIRECTORY, ignore_errors=True)
-    return Subsystem()
 
 
 class NamesSubsystem(Subsystem):
@@ -201,3 +193,15 @@ class NamesSubsystem(Subsystem):
                     f"so lookups may fail while cilia-dns restarts: {error}"
                 )
                 await asyncio.sleep(RETRY_SECONDS)
+
+
+def open_names(core: Core, group: Group) -> None:
+    """Open the feature. If names are off, remove their files, which stops the resolver."""
+    config = core.config
+    if config.names.enabled:
+        group.add(NamesSubsystem(config, core.node, core.balancer, core.endpoints))
+    else:
+        directory = dns_directory(config.state_directory)
+        (directory / NAMES_FILE).unlink(missing_ok=True)
+        shutil.rmtree(directory / ZONE_DIRECTORY, ignore_errors=True)
+    group.add(DockerSubsystem(core.node, core.pods, config.names))

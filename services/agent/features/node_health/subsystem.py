@@ -5,7 +5,6 @@ import errno
 import random
 import socket
 from collections.abc import Callable, Iterable, Mapping, Sequence
-from functools import partial
 from typing import Final
 
 from msgspec.structs import replace
@@ -17,17 +16,10 @@ from cilia.contracts.tables import Node
 from cilia.runtime.diagnostics.metrics import Metrics, Series
 from cilia.runtime.process.lifecycle import Loop
 from services.agent.base.config import Config
-from services.agent.base.datapath.kernel import Kernel
 from services.agent.base.subsystem import Subsystem
 from services.agent.core.balancer.directory import ServiceView
-from services.agent.core.balancer.subsystem import BalancerSubsystem
 from services.agent.core.endpoint.store import Pod
-from services.agent.core.endpoint.subsystem import EndpointSubsystem
-from services.agent.core.events.log import EventLog
-from services.agent.core.events.sources import record_peer
-from services.agent.core.node.subsystem import NodeSubsystem
 from services.agent.features.node_health.endpoint import HealthEndpoint
-from services.agent.features.node_health.link import HealthLink
 from services.agent.features.node_health.peers import Peers
 from services.agent.features.node_health.prober import Prober, Sender
 from services.agent.features.node_health.sockets import ProbeSockets
@@ -89,23 +81,6 @@ class HealthSubsystem(Subsystem):
         row = self.summarize()
         for state, number in row.counts.items() if row else ():
             yield {"type": "node", "status": state.replace("pending", "unknown")}, number
-
-
-def open_node_health(
-    config: Config, kernel: Kernel, node: NodeSubsystem, pods: EndpointSubsystem, lb: BalancerSubsystem, log: EventLog
-) -> HealthSubsystem:
-    """Return the subsystem with a real health endpoint, subscribed to the node's changes."""
-    link = HealthLink(kernel, pods.links, pods.table)
-    endpoint = HealthEndpoint(config, link, HealthPort(config, lb.reconciler.keep_unlisted, pods.endpoints).keep)
-    subsystem = HealthSubsystem(config, partial(record_peer, log), endpoint)
-    kernel.check_programs_on(link.devices)
-    kernel.host.updated.subscribe(endpoint.check_soon)
-    pods.link_watch.host_ends.health_routes = link.routes
-    pods.link_watch.damaged.subscribe(endpoint.check_soon)
-    pods.endpoints.changing.subscribe(lambda _, pod: endpoint.check_soon() if pod.host_ports else None)
-    node.registered.subscribe(endpoint.on_registered)
-    node.nodes_changed.subscribe(subsystem.feed)
-    return subsystem
 
 
 class HealthPort:

@@ -10,7 +10,7 @@ import asyncio
 import math
 import os
 import time
-from collections.abc import Iterable, Mapping, Set
+from collections.abc import Awaitable, Callable, Iterable, Mapping, Set
 from dataclasses import dataclass
 from typing import Final
 
@@ -31,7 +31,8 @@ from cilia.runtime.process.lifecycle import Loop
 from services.agent.base.config import Config
 from services.agent.base.datapath.kernel import Kernel
 from services.agent.base.errors import PatternsDoNotFit
-from services.agent.base.subsystem import Subsystem
+from services.agent.base.subsystem import Group, Subsystem
+from services.agent.core.assembly import Core
 from services.agent.core.endpoint.subsystem import EndpointSubsystem
 from services.agent.core.policy.proxied import Redirects
 from services.agent.core.policy.reconciler import PolicyReconciler
@@ -315,3 +316,13 @@ class ProxySubsystem(Subsystem):
             leaving=tuple(sorted(self._leaving)),
             retiring=self._table.retiring(time.monotonic()),
         )
+
+
+def open_proxy(core: Core, group: Group, await_gateways: Callable[[AwaitSecrets], Awaitable[None]]) -> None:
+    """Open the feature.
+
+    Args:
+        await_gateways: Waits until the node's gateway replicas use the current secrets too.
+    """
+    proxy = group.add(ProxySubsystem(core.config, core.kernel, core.bus, core.policy.reconciler, core.endpoints))
+    proxy.awaiting_secrets.subscribe(await_gateways)

@@ -19,7 +19,8 @@ from cilia.runtime.concurrency.backoff import Backoff
 from cilia.runtime.diagnostics.metrics import Metrics
 from cilia.runtime.process.lifecycle import Loop
 from services.agent.base.config import Config
-from services.agent.base.subsystem import Subsystem
+from services.agent.base.subsystem import Group, Subsystem
+from services.agent.core.assembly import Core
 from services.agent.core.balancer.directory import ServiceDirectory
 from services.agent.core.events.log import EventLog
 from services.agent.core.node.subsystem import NodeSubsystem
@@ -125,3 +126,8 @@ async def _evaluate_response(opened: socket.socket) -> str:
             return "" if status[1].startswith((b"2", b"3")) else f"status {status[1].decode()}"
         await backoff.sleep()  # a backend that sends byte by byte must not keep the agent busy
     return "no valid HTTP response"
+
+
+def open_service_health(core: Core, group: Group) -> None:
+    """Open the feature."""
+    group.add(CheckSubsystem(core.config, core.node, core.balancer.directory, core.events.log))

@@ -18,8 +18,9 @@ from services.agent.base.config import Config
 from services.agent.base.datapath.drift.loop import differences
 from services.agent.base.datapath.drift.reporter import Drift, summarise_drift
 from services.agent.base.datapath.kernel import Kernel
-from services.agent.base.subsystem import Subsystem
-from services.agent.core.balancer.settings import SocketScope
+from services.agent.base.datapath.loader.settings import SocketScope
+from services.agent.base.subsystem import Group, Subsystem
+from services.agent.core.assembly import Core
 from services.agent.core.balancer.subsystem import BalancerSubsystem
 from services.agent.core.endpoint.store import Endpoints, Pod
 from services.agent.features.sockets.stale import destroy_stale
@@ -124,3 +125,8 @@ def _entry_of(pod: Pod) -> SocketPod | None:
     if pod.disconnecting or not pod.netns_cookie or not pod.ifindex:
         return None
     return SocketPod(*(parse_packed(address) if address else pack_ip(0) for address in pod.addresses))
+
+
+def open_sockets(core: Core, group: Group) -> None:
+    """Open the feature."""
+    group.add(SocketSubsystem(core.config, core.kernel, core.balancer, core.pods))

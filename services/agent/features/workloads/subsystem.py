@@ -22,7 +22,8 @@ from cilia.runtime.process.lifecycle import Loop
 from cilia.table.subscriber import TableSubscriber
 from services.agent.base.address import ip_to_int
 from services.agent.base.config import Config
-from services.agent.base.subsystem import Subsystem
+from services.agent.base.subsystem import Group, Subsystem
+from services.agent.core.assembly import Core
 from services.agent.core.balancer.directory import ServiceView
 from services.agent.core.balancer.frontends import ANY_NODE
 from services.agent.core.balancer.subsystem import BalancerSubsystem
@@ -32,6 +33,7 @@ from services.agent.core.host.subsystem import HostSubsystem
 from services.agent.core.node.resolved import ResolvedPolicy
 from services.agent.core.node.subsystem import NodeSubsystem
 from services.agent.features.workloads.machine import LocalKubernetesNode
+from services.agent.features.workloads.overrides import NodeOverrides
 from services.agent.features.workloads.pods import KubernetesPods
 from services.agent.features.workloads.reconciler import LabelReconciler
 from services.agent.features.workloads.redirects import Redirects
@@ -199,3 +201,18 @@ class HostPorts:
             self._serve(service_name(pod), view)
         if view is not None:
             self._served[pod.id] = view
+
+
+def open_workloads(core: Core, group: Group, overrides: NodeOverrides | None) -> WorkloadSubsystem | None:
+    """Open the local redirects, and with Kubernetes also the subsystem that is returned.
+
+    Args:
+        overrides: Those with which the agent has started; None if it has loaded none.
+    """
+    config = core.config
+    redirects = group.add(Redirects(config.node, core.balancer, core.pods))
+    if not config.kubernetes.enabled:
+        return None
+    workloads = group.add(WorkloadSubsystem(config, core.node, core.endpoints, core.host, core.balancer, redirects))
+    workloads.machine_changed.subscribe(group.add(overrides or NodeOverrides(config, Machine())).observe)
+    return workloads

@@ -17,10 +17,10 @@ from services.agent.base.config import Config
 from services.agent.base.datapath.loader.datapath import BPF_OBJECT, config_variables, disabled_protections
 from services.agent.base.datapath.loader.devices import NodeDevices
 from services.agent.base.datapath.loader.nat_ports import ephemeral_ports
+from services.agent.base.datapath.loader.settings import SocketScope
 from services.agent.base.datapath.loader.socket_hooks import ROOT_CGROUP, top_cgroup
 from services.agent.base.datapath.loader.sysctls import NET
 from services.agent.base.datapath.netlink.queries import ifindex
-from services.agent.core.balancer.settings import SocketScope
 
 
 def check_kernel(config: Config) -> Iterator[HostFinding]:

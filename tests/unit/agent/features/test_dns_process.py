@@ -10,8 +10,9 @@ import pytest
 from cilia.model.dns.files import PROXY_FILE, STATUS_SOCKET, ProxySettings
 from cilia.model.dns.message import Rcode
 from services.agent.base.config import Config
+from services.agent.base.datapath.loader.settings import DnsDenial
 from services.agent.features.dns import process
-from services.agent.features.dns.settings import DnsConfig, DnsDenial
+from services.agent.features.dns.settings import DnsConfig
 
 
 @pytest.fixture

@@ -30,9 +30,7 @@ from services.agent.base.datapath.loader.devices import NodeDevices
 from services.agent.base.datapath.loader.encryption import DatapathEncryption
 from services.agent.base.datapath.loader.format_1 import seed_host_addresses
 from services.agent.base.datapath.loader.nat_ports import NatPortsMap, ephemeral_ports, masquerade_ports
-from services.agent.base.datapath.loader.settings import MapSizes
-from services.agent.core.balancer.settings import Dispatch, SocketScope
-from services.agent.features.dns.settings import DnsConfig, DnsDenial
+from services.agent.base.datapath.loader.settings import Dispatch, DnsDenial, MapSizes, SocketScope
 
 BPF_OBJECT: Final = OBJECTS_DIR / "cilia.o"
 HOST_OBJECT: Final = "host.o"
@@ -132,7 +130,7 @@ def _load_options(config: Config, devices: NodeDevices) -> LoadOptions:
     pins = Path(config.pin_directory)
     pins.mkdir(parents=True, exist_ok=True)
     has_ipv6 = may_have_ipv6(config.pool6, pins)
-    sizes = max_entries(config.maps, memory_bytes(), has_ipv6=has_ipv6) | dns_entries(config.dns)
+    sizes = max_entries(config.maps, memory_bytes(), has_ipv6=has_ipv6) | dns_entries(config)
     if config.egress_gateway:
         sizes[maps.EGRESS_PATHS.name] = EGRESS_PATH_ENTRIES
     return LoadOptions(
@@ -160,7 +158,7 @@ def config_variables(
         reads_offload: The programs can check a packet's offload metadata against its headers.
     """
     subnet = devices.subnets.get(4) if config.native_fallback is NativeFallback.TUNNEL else None
-    name_sets, address_sets = dns_sets(config.dns)
+    name_sets, address_sets = dns_sets(config)
     return {
         "node_ipv4": ipv4_to_int(config.ipv4),
         "node_ipv6": pack_ip(ip_to_int(config.ipv6) if config.ipv6 else 0),
@@ -290,17 +288,17 @@ def max_entries(sizes: MapSizes, total_bytes: int, *, has_ipv6: bool = True) -> 
     return {name: size for name, size in wanted.items() if size}
 
 
-def dns_sets(dns: DnsConfig) -> tuple[int, int]:
+def dns_sets(config: Config) -> tuple[int, int]:
     """Return the numbers of name sets and address sets in a pod's DNS cache."""
-    return -(-dns.pod_names // DnsWays.NAME), -(-dns.pod_addresses // DnsWays.ADDRESS)
+    return -(-config.dns.pod_names // DnsWays.NAME), -(-config.dns.pod_addresses // DnsWays.ADDRESS)
 
 
-def dns_entries(dns: DnsConfig) -> dict[str, int]:
+def dns_entries(config: Config) -> dict[str, int]:
     """Return the sizes of the maps behind the pods' DNS caches."""
-    names, addresses = dns_sets(dns)
+    names, addresses = dns_sets(config)
     return {
-        maps.DNS_NAMES.name: dns.pods * (names + DnsSets.OBSERVED_NAMES),
-        maps.DNS_USES.name: dns.pods * (names + DnsSets.OBSERVED_NAMES),
-        maps.DNS_ADDRESSES.name: dns.pods * (addresses + DnsSets.OBSERVED_ADDRESSES),
-        maps.DNS_QUERIES.name: dns.pods * DnsSets.QUERIES,
+        maps.DNS_NAMES.name: config.dns.pods * (names + DnsSets.OBSERVED_NAMES),
+        maps.DNS_USES.name: config.dns.pods * (names + DnsSets.OBSERVED_NAMES),
+        maps.DNS_ADDRESSES.name: config.dns.pods * (addresses + DnsSets.OBSERVED_ADDRESSES),
+        maps.DNS_QUERIES.name: config.dns.pods * DnsSets.QUERIES,
     }

@@ -1,9 +1,40 @@
-"""The agent's ``maps.*`` settings."""
+"""The agent's ``maps.*`` settings, and the choices of other settings that the loader reads."""
+
+from enum import StrEnum
 
 from msgspec import Struct
 
 from cilia.abi.enums import TableLimit
 from services.agent.base.validation import MAX_MAP_ENTRIES, check_range, refuse
+
+
+class Dispatch(StrEnum):
+    """How native routing carries an external client's packets to a backend on another node."""
+
+    OPTION = "option"
+    """Packets take the same path as those between pods, and some have an IP option."""
+    TUNNEL = "tunnel"
+    """Packets are tunnelled in VXLAN, so that routers see no IP option."""
+
+
+class SocketScope(StrEnum):
+    """Sockets whose connections to Services are load-balanced by cgroup hooks."""
+
+    OFF = "off"
+    """No sockets, so the node's own processes cannot reach Services."""
+    NODE = "node"
+    """The sockets of the node's own processes."""
+    PODS = "pods"
+    """The sockets of the node and of its pods."""
+
+
+class DnsDenial(StrEnum):
+    """Response to a DNS query that policy denies."""
+
+    NXDOMAIN = "nxdomain"
+    """The name does not exist. All resolvers then try the rest of their search list."""
+    REFUSED = "refused"
+    """The query is refused, as in Cilium. musl then gives up its search list."""
 
 
 class MapSizes(Struct, frozen=True, kw_only=True):

@@ -22,7 +22,7 @@ from cilia.kernel.datapath.objects import LoadedObject
 from services.agent.base.datapath.loader.attachments import LINK, SOCKET_LINKS, drop_links
 from services.agent.base.datapath.loader.auxiliary import AuxiliaryBpfObject
 from services.agent.base.datapath.loader.datapath import load_auxiliary
-from services.agent.core.balancer.settings import SocketScope
+from services.agent.base.datapath.loader.settings import SocketScope
 
 ROOT_CGROUP: Final = 1
 OWN_MAPS: Final = "socket_"

@@ -10,7 +10,8 @@ from cilia.runtime.errors import BadConfig
 from services.agent.base.config import Config, NativeFallback, RoutingMode
 from services.agent.base.datapath.loader.datapath import config_variables, needs_reload
 from services.agent.base.datapath.loader.devices import NodeDevices
-from services.agent.core.balancer.settings import BalancerConfig, Dispatch
+from services.agent.base.datapath.loader.settings import Dispatch
+from services.agent.core.balancer.settings import BalancerConfig
 from services.agent.core.routes.desired import RemotePrefix, Route
 from services.agent.core.routes.reconciler import routes_for
 from services.agent.programs.preflight.routing import describe_routing

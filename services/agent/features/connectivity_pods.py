@@ -46,9 +46,10 @@ from cilia.runtime.net.netns import new_netns
 from cilia.runtime.process.lifecycle import Loop
 from services.agent.base.datapath.kernel import Kernel
 from services.agent.base.errors import BadField, UnknownEndpoint
-from services.agent.base.subsystem import Subsystem
+from services.agent.base.subsystem import Group, Subsystem
 from services.agent.core.api.problems import with_api_errors
 from services.agent.core.api.validation import check_endpoint
+from services.agent.core.assembly import Core
 from services.agent.core.endpoint.store import Pod
 from services.agent.core.endpoint.subsystem import EndpointSubsystem
 
@@ -285,3 +286,8 @@ async def _try_protocol(client: Host | ProbePod, request: Attempt) -> Outcome:
 
 def _now() -> float:
     return asyncio.get_running_loop().time()
+
+
+def open_connectivity_pods(core: Core, group: Group) -> None:
+    """Open the feature."""
+    group.add(ProbeSubsystem(core.kernel, core.endpoints, echo_port=core.config.health.port))

@@ -18,8 +18,8 @@ from laboratory.wait import wait_until
 from services.agent.base.datapath.kernel import Kernel
 from services.agent.base.errors import PoolExhausted
 from services.agent.core.endpoint.subsystem import EndpointSubsystem
-from services.agent.features.connectivity_pods import subsystem as probes
-from services.agent.features.connectivity_pods.subsystem import ProbePod, ProbeSubsystem
+from services.agent.features import connectivity_pods as probes
+from services.agent.features.connectivity_pods import ProbePod, ProbeSubsystem
 
 LOOPBACK = "127.0.0.1"
 

@@ -1,1 +1,0 @@
-"""Runs the test pods of ``cilia connectivity test`` on this node."""
