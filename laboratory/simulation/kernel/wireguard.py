@@ -73,13 +73,17 @@ def wireguard_in_memory(current: Callable[[], MemoryWireguard]) -> Iterator[None
     Args:
         current: Returns the driver of the node whose agent is running.
     """
-    users_of_ifindex = ("security.encryption.reconciler", "security.encryption.devices", "datapath.loader.encryption")
+    users_of_ifindex = (
+        "features.encryption.reconciler",
+        "features.encryption.devices",
+        "base.datapath.loader.encryption",
+    )
     fakes: dict[str, Callable[..., object]] = {
-        "security.encryption.reconciler.KernelDriver": current,
-        "security.encryption.reconciler.write_routing": lambda *_, **__: None,
-        "security.encryption.devices.WireguardDevices._configure_link": lambda *_: None,
-        "security.encryption.devices.WireguardDevices.read_counters": lambda devices: devices.states.values(),
-        "security.encryption.trial.Trial.find_problem": _pass_trial,
+        "features.encryption.reconciler.KernelDriver": current,
+        "features.encryption.reconciler.write_routing": lambda *_, **__: None,
+        "features.encryption.devices.WireguardDevices._configure_link": lambda *_: None,
+        "features.encryption.devices.WireguardDevices.read_counters": lambda devices: devices.states.values(),
+        "features.encryption.trial.Trial.find_problem": _pass_trial,
         **{f"{module}.ifindex": lambda device: current().ifindex(device) for module in users_of_ifindex},
     }
     with ExitStack() as stack:
