@@ -27,6 +27,7 @@ from cilia.kernel.datapath.objects import OBJECTS_DIR, load
 from cilia.kernel.datapath.programs import RunResult
 from laboratory.datapath.edge import OWN_MAC, ROUTER_MAC, Edge, framed, wired
 from laboratory.datapath.rig import NODE, TC_ACT_REDIRECT, A, B, Node, Pod, R, W, node
+from laboratory.programs.former_tree import objects_of
 from laboratory.rounds import Rounds, ratios
 from laboratory.service_maps import WEB, service_view, set_services
 

@@ -18,6 +18,11 @@ def cli_module(tree: Path) -> str:
     return "cilia.cli.commands.cli" if (tree / "cilia/cli").is_dir() else "cilia.commands.cli"
 
 
+def objects_of(tree: Path) -> Path:
+    """Return the directory of a built tree's BPF objects."""
+    return next(tree.glob("cilia/**/datapath/objects"))
+
+
 @contextmanager
 def former_tree(revision: str) -> Iterator[Path]:
     """Unpack and build a former revision for the block; it runs on this environment's packages.
