@@ -2,9 +2,10 @@
 
 import asyncio
 import time
+from collections import Counter, defaultdict
 from collections.abc import Callable, Mapping
 from contextlib import suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from functools import partial
 from typing import Final
 
@@ -27,8 +28,8 @@ from cilia.contracts.loadbalancer import (
 from cilia.contracts.messages import Empty, Problem, ProblemCode
 from cilia.contracts.origins import is_imported
 from cilia.contracts.service_objects import ServiceObject
-from cilia.contracts.services import BackendState
-from cilia.contracts.sharing import Sharing
+from cilia.contracts.services import BackendState, Service
+from cilia.contracts.sharing import Offer, Sharing
 from cilia.manifests.errors import BadPolicy
 from cilia.model.allocation.catalog import Catalog, key_of, pool_with
 from cilia.model.allocation.errors import ObjectMissing
@@ -36,6 +37,7 @@ from cilia.model.allocation.records import Mark
 from cilia.model.balancing.parse import KINDS, parse_objects
 from cilia.runtime.concurrency.time_slice import Steps, run_sliced
 from cilia.runtime.errors import Refused
+from cilia.runtime.net.spans import family_of
 from cilia.store.kvstore import OutOfSpace
 from cilia.store.replica.editions import require_known_kinds
 from cilia.store.replica.history import check_text
@@ -47,13 +49,15 @@ from services.loadbalancer.config import Config
 from services.loadbalancer.informer import Informer
 from services.loadbalancer.state.readers import to_row
 from services.loadbalancer.tables.cache import Cache
-from services.loadbalancer.tables.sharing import summarise
+from services.loadbalancer.tables.candidates import NO_OVERRIDE, BackendCandidates
 
 QUARANTINE: Final = encode(Mark(BackendState.QUARANTINED))
 PAGE_BYTES: Final = 500_000
 """Size of a page of objects, well below the bus's limit for a message."""
 SHORT_TEXT: Final = 4096
 """Maximum length of an input that is parsed inline, because waking a thread would take longer."""
+MAX_UNMATCHED_PORTS: Final = 8
+MAX_PORT_NAME_LENGTH: Final = 63
 
 
 @dataclass(frozen=True, slots=True)
@@ -196,3 +200,45 @@ def _list_page(catalog: Catalog, request: GetObjects) -> Steps[ObjectsGot]:
     documents = {key: to_row(each) for key, each in page.items() if edition_of(key)}
     objects = tuple(each for key, each in page.items() if key not in documents)
     return ObjectsGot(objects, has_more=len(page) < len(keys), documents=documents)
+
+
+@dataclass(slots=True)
+class _Tally:
+    """An :class:`Offer` while it is being counted."""
+
+    ports: set[tuple[str, int]] = field(default_factory=set)
+    families: set[int] = field(default_factory=set)
+    states: Counter[str] = field(default_factory=Counter)
+    serving: int = 0
+    marked: int = 0
+    left_out: int = 0
+
+    def offer(self, service: Service) -> Offer:
+        """Return the result. Its size is bounded, because a remote cluster chooses the ports."""
+        matched = self.ports & {(port.name, port.protocol) for port in service.ports}
+        unmatched = sorted(self.ports - matched)[:MAX_UNMATCHED_PORTS]
+        ports = (*sorted(matched), *((name[:MAX_PORT_NAME_LENGTH], protocol) for name, protocol in unmatched))
+        return Offer(ports, tuple(sorted(self.families)), dict(self.states), self.serving, self.marked, self.left_out)
+
+
+def summarise(cache: Cache, candidates: BackendCandidates) -> Steps[Sharing]:
+    """Compare what remote clusters share for a Service with its rows in the backends table."""
+    tallies, marks = defaultdict[str, _Tally](_Tally), cache.catalog.marks[candidates.name]
+    for (cluster, address), shared in cache.remotes.backends[candidates.name].items():
+        tallies[cluster].ports.update((name, protocol) for name, protocol, port in shared.ports if port)
+        tallies[cluster].families.add(family_of(address))
+        yield
+    for address, members in candidates.members.items():
+        for member in members:
+            if member.cluster and candidates.queues and not candidates.queues.is_within_limit(member):
+                tallies[member.cluster].left_out += 1
+        for key, member in candidates.at(address).items():
+            row, tally = cache.tables.backends[key], tallies[member.cluster]
+            mark, _ = marks.get(member.tag, (NO_OVERRIDE, 0))
+            tally.states[row.state] += 1
+            tally.serving += row.state is BackendState.ACTIVE and row.weight > 0
+            tally.marked += mark.state is not BackendState.ACTIVE or mark.weight == 0
+        yield
+    local = tallies.pop("", _Tally())
+    offers = {cluster: tally.offer(candidates.service) for cluster, tally in tallies.items()}
+    return Sharing(candidates.service, local.states.total(), local.serving, offers)

@@ -9,7 +9,7 @@ from msgspec import structs
 
 from cilia.bus.rpc.calls import Calls
 from cilia.contracts.explanations import POLICY_EXPLAIN, Explained, ExplainFlow
-from cilia.contracts.history import POLICY_BLAME, POLICY_HISTORY, POLICY_REVERT, POLICY_ROLLBACK
+from cilia.contracts.history import POLICY_BLAME, POLICY_HISTORY, POLICY_REVERT, POLICY_ROLLBACK, Blamed, Origin
 from cilia.contracts.messages import Problem, ProblemCode
 from cilia.contracts.policies import (
     POLICY_APPLY,
@@ -32,7 +32,7 @@ from services.policy.changes.authentication import check_encryption
 from services.policy.changes.plan import object_key
 from services.policy.changes.reading import ParsedPolicies
 from services.policy.changes.store import Store
-from services.policy.history.blame import blame
+from services.policy.history.revisions import find_origin
 
 Parse = Callable[[ApplyPolicies, Sequence[PolicyObject]], ParsedPolicies]
 """Parses a request's policies. Raises Refused, with field and value, for the first invalid one."""
@@ -45,7 +45,7 @@ CheckTogether = Callable[[Sequence[Policy], PoliciesChanged, bool], Awaitable[Ma
 that depends on the cluster's other policies.
 """
 CheckTiers = Callable[[Sequence[Policy], PoliciesChanged, bool], Awaitable[Mapping[str, tuple[str, ...]]]]
-"""See :func:`services.policy.changes.tiers.check_tiers`."""
+"""See :func:`services.policy.changes.warnings.check_tiers`."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -159,3 +159,13 @@ def with_unenforced(changed: PoliciesChanged, read: ParsedPolicies) -> PoliciesC
     }
     changes = tuple(structs.replace(change, unenforced=paths.get(change.key, ())) for change in changed.changes)
     return structs.replace(changed, changes=changes)
+
+
+async def blame(
+    history: History, explain: Callable[[ExplainFlow], Awaitable[Explained]], request: ExplainFlow
+) -> Blamed:
+    """Handle ``policy.blame``: explain a flow, and find the last change of each deciding rule."""
+    explained = await explain(request)
+    rows = await history.read()
+    origins = (Origin(policy, rule, find_origin(rows, policy, rule)) for policy, rule in explained.deciding)
+    return Blamed(explained, tuple(origins))

@@ -28,13 +28,13 @@ from cilia.runtime.process.lifecycle import supervise
 from cilia.store.kvstore import EtcdConfig
 from laboratory.programs.services import Harness
 from laboratory.requests import ask
+from services.policy.__main__ import run_replica
 from services.policy.changes.reading import ParsedPolicies
 from services.policy.config import Config
 from services.policy.resolution.dry_run import DesiredPolicies, EntryCounts
 from services.policy.resolution.events import Event, IdentityEvent, PolicyEvent
 from services.policy.resolution.resolver import ResolverCounters
 from services.policy.resolution.subject_changes import ResolvedChanges
-from services.policy.service import run
 
 ANY = PolicyKey(False, Identity(0), 0, 0, 0)
 ALLOW = PolicyEntry(False, 1)
@@ -113,7 +113,7 @@ async def policy_service(stage: Harness) -> AsyncIterator[None]:
         nats=BusConfig(urls=(stage.nats.url,)),
         etcd=EtcdConfig(endpoints=(stage.etcd.address,)),
     )
-    running = asyncio.create_task(run(config, OneRule(), parse))
+    running = asyncio.create_task(run_replica(config, OneRule(), parse))
     try:
         yield
     finally:

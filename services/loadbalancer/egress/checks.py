@@ -31,11 +31,12 @@ from services.loadbalancer.egress.conditions import (
     AGENT_DISABLED,
     describe_disabled,
     describe_unserved,
+    find_overlaps,
+    find_rivals,
     has_faults,
     policy_conditions,
 )
 from services.loadbalancer.egress.derivation import KEY_PREFIX, EgressTables, PolicyReport, egress_spec
-from services.loadbalancer.egress.overlaps import find_overlaps, find_rivals
 from services.loadbalancer.feature import Feature, FeatureWait
 from services.loadbalancer.state.pods import labels_of
 

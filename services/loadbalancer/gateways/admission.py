@@ -13,9 +13,8 @@ from cilia.model.allocation.catalog import key_of
 from cilia.model.allocation.errors import BadObject
 from cilia.runtime.concurrency.time_slice import Steps
 from services.loadbalancer.gateways.derivation import GatewayTables
-from services.loadbalancer.gateways.statuses import describe_problems
-from services.loadbalancer.state.placements import GATEWAY_AUTHOR, read_placement
-from services.loadbalancer.state.readers import gateway_object
+from services.loadbalancer.gateways.reports import describe_problems
+from services.loadbalancer.state.readers import GATEWAY_AUTHOR, gateway_object, read_placement
 from services.loadbalancer.tables.hooks import Admission, Desired
 
 MAX_NAMED: Final = 5

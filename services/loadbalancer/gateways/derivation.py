@@ -24,8 +24,13 @@ from cilia.model.gateway.inputs import Changes, GatewaySettings, SecretFacts, Se
 from cilia.model.gateway.resolver import Resolver
 from cilia.runtime.concurrency.time_slice import Steps
 from cilia.store.kvstore import Event
-from services.loadbalancer.gateways.reports import Report, digest_of
-from services.loadbalancer.gateways.statuses import describe_problems, describe_unprogrammed, with_pending
+from services.loadbalancer.gateways.reports import (
+    Report,
+    describe_problems,
+    describe_unprogrammed,
+    digest_of,
+    with_pending,
+)
 from services.loadbalancer.state.readers import gateway_object
 from services.loadbalancer.tables.cache import Cache
 from services.loadbalancer.tables.hooks import FeatureTables

@@ -16,7 +16,7 @@ from cilia.manifests.errors import BadPolicy
 from cilia.model.allocation.catalog import Catalog, key_of
 from cilia.model.balancing.parse import parse_objects
 from cilia.model.gateway.objects import Namespace
-from services.loadbalancer.state.placements import Placement, read_placement
+from services.loadbalancer.state.readers import Placement, read_placement
 from services.loadbalancer.state.topology import Topology, ring_point
 
 

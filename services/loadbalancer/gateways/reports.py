@@ -1,7 +1,7 @@
-"""Decides from the replicas' responses whether a gateway is programmed. No I/O."""
+"""Decides whether a gateway is programmed, and reads the problems out of statuses. No I/O."""
 
 import zlib
-from collections.abc import Collection, Mapping
+from collections.abc import Collection, Iterator, Mapping
 from dataclasses import dataclass, field
 from typing import Final, NamedTuple
 
@@ -10,9 +10,11 @@ from msgspec.json import encode
 from msgspec.structs import replace
 
 from cilia.bus.rpc.node_poll import summarize_reasons
+from cilia.contracts.announcements import Condition
 from cilia.contracts.gateway_routes import Pairs
-from cilia.contracts.gateways import GatewayListener, GatewayReplicas
+from cilia.contracts.gateways import GatewayListener, GatewayObjectStatus, GatewayReplicas
 from cilia.contracts.ids import NodeName
+from cilia.contracts.kinds import kind_of
 from cilia.runtime.errors import Failure
 
 GRACE_SECONDS: Final = 30.0
@@ -20,6 +22,9 @@ GRACE_SECONDS: Final = 30.0
 MAX_REFUSED: Final = 256
 MAX_REASON_LENGTH: Final = 512
 NO_REPLICA: Final = "no replica is ready"
+PROGRAMMED: Final = "Programmed"
+_PENDING: Final = Condition(PROGRAMMED, False, "Pending", "the replicas have not confirmed the changed listeners yet")
+_MAY_BE_UNUSED: Final = ("GatewayClass", "BackendTLSPolicy")
 
 
 class Report(Struct, frozen=True, omit_defaults=True):
@@ -112,3 +117,38 @@ def next_report(previous: Report, survey: Survey, listeners: Collection[int], fa
     if previous.is_programmed and not is_overdue:
         return previous
     return replace(previous, is_programmed=False, obstacle=survey.obstacle)
+
+
+def describe_problems(key: str, status: GatewayObjectStatus | None) -> list[str]:
+    """Return what is wrong with a stored object, apart from its address and its replicas."""
+    if status is None:
+        return []
+    if not (status.conditions or status.parents or status.gateways or kind_of(key) in _MAY_BE_UNUSED):
+        return list(status.warnings)  # they say why it attaches to nothing
+    found = (text for text, each in _conditions_of(status) if each.is_problem and each.type != PROGRAMMED)
+    return list(dict.fromkeys(found))
+
+
+def describe_unprogrammed(status: GatewayObjectStatus | None) -> list[str]:
+    """Return why an object, or one of its listeners, is not programmed."""
+    conditions = _conditions_of(status) if status else ()
+    return [text for text, each in conditions if each.type == PROGRAMMED and not each.status][:1]
+
+
+def _conditions_of(status: GatewayObjectStatus) -> Iterator[tuple[str, Condition]]:
+    groups = [("", status.conditions), *(("", each.conditions) for each in status.parents)]
+    for prefix, conditions in groups + [(f"listener {each.name}: ", each.conditions) for each in status.listeners]:
+        yield from ((prefix + (each.message or each.reason), each) for each in conditions)
+
+
+def with_pending(status: GatewayObjectStatus, listeners: Collection[str]) -> GatewayObjectStatus:
+    """Return a status in which some listeners, and so their object, are not programmed yet."""
+
+    def pending(conditions: tuple[Condition, ...]) -> tuple[Condition, ...]:
+        return tuple(_PENDING if each.type == PROGRAMMED and each.status else each for each in conditions)
+
+    rows = (
+        replace(each, conditions=pending(each.conditions)) if each.name in listeners else each
+        for each in status.listeners
+    )
+    return replace(status, conditions=pending(status.conditions), listeners=tuple(rows))

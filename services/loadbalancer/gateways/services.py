@@ -28,7 +28,7 @@ from services.loadbalancer.feature import Feature
 from services.loadbalancer.gateways.derivation import GatewayTables
 from services.loadbalancer.gateways.placement import build_service, choose_labels, choose_nodes
 from services.loadbalancer.gateways.publication import GatewayPublisher
-from services.loadbalancer.state.placements import GATEWAY_AUTHOR, Placement
+from services.loadbalancer.state.readers import GATEWAY_AUTHOR, Placement
 from services.loadbalancer.tables.cache import Cache
 
 log = logging.getLogger(__name__)

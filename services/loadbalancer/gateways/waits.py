@@ -17,12 +17,11 @@ from cilia.contracts.loadbalancer import ServicesInForce
 from cilia.contracts.names import display_key
 from cilia.model.gateway.facts import read_ports
 from services.loadbalancer.feature import Feature, FeatureWait
+from services.loadbalancer.gateways.checks import describe_shortage, find_replicas, survey_replicas
 from services.loadbalancer.gateways.derivation import GATEWAY_KINDS, GatewayTables
 from services.loadbalancer.gateways.placement import is_service_current
 from services.loadbalancer.gateways.publication import GatewayPublisher
-from services.loadbalancer.gateways.reports import Report, Survey
-from services.loadbalancer.gateways.statuses import describe_problems, describe_unprogrammed
-from services.loadbalancer.gateways.surveys import describe_shortage, find_replicas, survey_replicas
+from services.loadbalancer.gateways.reports import Report, Survey, describe_problems, describe_unprogrammed
 
 
 class GatewayWait(FeatureWait):

@@ -4,7 +4,7 @@ A bad value raises ValueError immediately, so that it cannot break this componen
 """
 
 import logging
-from typing import cast
+from typing import Final, NamedTuple, cast
 
 from msgspec.json import decode
 from msgspec.structs import replace
@@ -14,6 +14,7 @@ from cilia.contracts.announcements import selects
 from cilia.contracts.kinds import edition_of
 from cilia.contracts.origins import is_imported
 from cilia.contracts.pod_pools import PodPoolSpec
+from cilia.contracts.principals import Role
 from cilia.contracts.redirects import RedirectSpec
 from cilia.contracts.service_objects import AnySpec, PoolSpec, ServiceObject, ServiceSpec, SliceSpec
 from cilia.contracts.tables import Endpoint, PolicyObject
@@ -28,6 +29,10 @@ from cilia.model.policy.stored.recovery import decode_document, lenient_mapping
 from cilia.runtime.net.spans import ip_to_int
 
 log = logging.getLogger(__name__)
+GATEWAY_AUTHOR: Final = Role.LOADBALANCER.value
+"""The author of gateways' Services. The annotations mean nothing on other Services."""
+NODES_ANNOTATION: Final = "replicas.gateway.cilia.io/nodes"
+IDENTITY_ANNOTATION: Final = "replicas.gateway.cilia.io/identity"
 
 
 def read_object(key: str, value: bytes) -> ServiceObject:
@@ -131,3 +136,24 @@ def read_endpoint(value: bytes) -> Endpoint:
 def _check(*addresses: str) -> None:
     for address in addresses:
         ip_to_int(address)
+
+
+class Placement(NamedTuple):
+    """The nodes and the security labels of a gateway's replicas, without Kubernetes."""
+
+    nodes: tuple[str, ...]
+    labels: tuple[str, ...]
+
+    @property
+    def annotations(self) -> dict[str, str]:
+        """The placement as annotations."""
+        return {NODES_ANNOTATION: " ".join(self.nodes), IDENTITY_ANNOTATION: " ".join(self.labels)}
+
+
+def read_placement(service: ServiceObject | None) -> Placement | None:
+    """Return the placement in the annotations of a gateway's Service; None for other Services."""
+    if service is None or service.author != GATEWAY_AUTHOR:
+        return None
+    found = lenient_mapping(decode_document(service.document), "metadata", "annotations")
+    nodes, labels = (tuple(str(found.get(name, "")).split()) for name in (NODES_ANNOTATION, IDENTITY_ANNOTATION))
+    return Placement(nodes, labels) if labels else None

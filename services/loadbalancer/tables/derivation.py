@@ -1,6 +1,6 @@
 """Recomputes the Services and backends that agents receive, but only the parts that changed.
 
-Events flag data as outdated, and ``settle`` recomputes it. A whole Service is recomputed when one
+Events flag data as outdated, and ``recompute`` updates it. A whole Service is recomputed when one
 of its objects or backend state overrides changes. When a pod, node or remote backend changes, only
 the affected backend addresses are recomputed.
 """
@@ -20,9 +20,8 @@ from cilia.model.allocation.entry_counts import NO_ENTRIES, EntryCounts, adjust_
 from cilia.model.allocation.index import Index, assign
 from cilia.runtime.concurrency.time_slice import Steps, drain
 from cilia.runtime.net.spans import Span
-from services.loadbalancer.state.placements import Placement, read_placement
 from services.loadbalancer.state.pods import Pod, Pods
-from services.loadbalancer.state.readers import balancer_class_of
+from services.loadbalancer.state.readers import Placement, balancer_class_of, read_placement
 from services.loadbalancer.state.remotes import RemoteBackends
 from services.loadbalancer.state.topology import Topology
 from services.loadbalancer.tables.candidates import BackendCandidates

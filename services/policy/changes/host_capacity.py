@@ -15,8 +15,7 @@ from cilia.model.policy.engine.events import HostVersionPut
 from cilia.runtime.concurrency.time_slice import run_sliced
 from services.policy.changes.errors import TooManyEntries
 from services.policy.hosts.catalog import Catalog
-from services.policy.hosts.contents import VersionContents
-from services.policy.hosts.records import Version
+from services.policy.hosts.records import Version, VersionContents
 from services.policy.resolution.dry_run import DesiredPolicies
 from services.policy.resolution.informer import PolicyInformer
 

@@ -1,22 +1,35 @@
-"""Decides whether a request creates, updates, deletes or keeps each policy. No I/O."""
+"""Decides what a request does to each policy, and builds its etcd transaction. No I/O."""
 
 import time
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
 from functools import cached_property
+from typing import Final
 
+import msgspec
 from msgspec.structs import replace
 
+from cilia.contracts.history import PolicyRevision, PolicyStep
+from cilia.contracts.ids import Revision
+from cilia.contracts.keys import Cause, Keys
 from cilia.contracts.origins import Fence, is_imported
 from cilia.contracts.policies import ChangeAction, PolicyChange, SyncPolicies
+from cilia.contracts.principals import Role
 from cilia.contracts.tables import PolicyObject, policy_object_key
-from cilia.model.policy.stored.policies import prefixes_of
+from cilia.model.policy.stored.policies import prefixes_of, unreadable_row
 from cilia.model.policy.stored.recovery import load_policy
 from cilia.runtime.diagnostics.telemetry import traceparent
-from cilia.store.replica.origins import OtherOrigin
+from cilia.store.kvstore import Compare, Op, Record, Txn, absent, delete, put, unchanged
+from cilia.store.replica.history import record_change
+from cilia.store.replica.origins import OtherOrigin, fence_conditions
 from services.policy.changes.errors import ConcurrentChange, NoSuchPolicies, OwnedByOthers
 from services.policy.resolution.dry_run import DesiredPolicies
 from services.policy.resolution.stored import StoredPolicy
+
+OVERHEAD: Final = 2
+"""The number of extra operations in each transaction: the change's cause and its history entry."""
+
+_OBJECT_DECODER: Final = msgspec.json.Decoder(PolicyObject)
 
 
 @dataclass(frozen=True, slots=True)
@@ -213,3 +226,55 @@ def object_key(row: PolicyObject) -> str:
 def by_key(objects: Sequence[PolicyObject]) -> dict[str, PolicyObject]:
     """Return policy objects by their keys."""
     return {object_key(row): row for row in objects}
+
+
+def write_change(keys: Keys, plan: ChangePlan) -> Txn:
+    """Return the transaction that stores a change if no policy has changed since it was read."""
+    return Txn(
+        [*fence_of(keys, plan.cause), *(_if_unchanged(keys, plan, key) for key in plan.rows)], _operations(keys, plan)
+    )
+
+
+def fence_of(keys: Keys, cause: ChangeCause) -> list[Compare]:
+    """Return the fencing conditions for a change's author.
+
+    Raises:
+        Fenced: The request falsely claims to come from the kubernetes component.
+    """
+    return fence_conditions(keys, Role.POLICY, cause.author, cause.fence)
+
+
+def _if_unchanged(keys: Keys, plan: ChangePlan, key: str) -> Compare:
+    if key in plan.stored:
+        return unchanged(keys.policy(key), plan.stored[key].revision)
+    return absent(keys.policy(key))
+
+
+def _operations(keys: Keys, plan: ChangePlan) -> list[Op]:
+    cause = plan.cause
+    steps = tuple(PolicyStep(key, *plan.documents(key)) for key in plan.changed)
+    writes = [
+        delete(keys.policy(key)) if row is None else put(keys.policy(key), msgspec.json.encode(row))
+        for key, row in plan.changed.items()
+    ]
+    if cause.needs_confirmation:
+        writes.append(put(keys.hosts.manual, b""))
+    known = put(keys.policy_cause, msgspec.json.encode(Cause(traceparent(), cause.time_ns)))
+    revision = PolicyRevision(cause.author, cause.time_ns, cause.text, steps, cause.message)
+    return [*writes, known, record_change(keys.policy_revisions, revision)]
+
+
+def read_stored(keys: Keys, records: Iterable[Record]) -> dict[str, StoredPolicy]:
+    """Decode etcd records into policies, by key."""
+    names = ((record, keys.object_key(record.key)) for record in records)
+    return {name: StoredPolicy(_read(name, record.value), Revision(record.mod_revision)) for record, name in names}
+
+
+def _read(key: str, value: bytes) -> PolicyObject:
+    """Decode a policy. An undecodable value gets an empty document, so it can still be replaced or
+    deleted.
+    """
+    try:
+        return _OBJECT_DECODER.decode(value)
+    except (msgspec.DecodeError, UnicodeDecodeError):
+        return unreadable_row(key)

@@ -34,9 +34,18 @@ from services.policy.changes.errors import (
     TooManyPolicies,
     TooManyStored,
 )
-from services.policy.changes.plan import ChangePlan, ChangeRequest, by_key, plan_sync, restore
+from services.policy.changes.plan import (
+    OVERHEAD,
+    ChangePlan,
+    ChangeRequest,
+    by_key,
+    fence_of,
+    plan_sync,
+    read_stored,
+    restore,
+    write_change,
+)
 from services.policy.changes.reading import read_cause
-from services.policy.changes.transaction import OVERHEAD, fence_of, read_stored, write_change
 from services.policy.history.revisions import documents_at
 from services.policy.resolution.dry_run import DesiredPolicies
 from services.policy.resolution.stored import StoredPolicy

@@ -24,7 +24,7 @@ from cilia.model.policy.engine.reserved import labels_of_prefix, world_identity
 from cilia.model.policy.engine.selectors import Peer, excludes_pods, make_peer
 from cilia.model.policy.engine.service_peers import select_pods
 from cilia.runtime.concurrency.time_slice import Steps
-from services.policy.resolution.gateway_backends import GatewayBackends, GatewayNode
+from services.policy.resolution.gateways import GatewayBackends, GatewayNode
 from services.policy.resolution.resolver import EngineResolver
 
 Groups = dict[GatewayNode, tuple[DenialGroup, ...]]

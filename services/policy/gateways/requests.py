@@ -31,7 +31,7 @@ from cilia.runtime.concurrency.time_slice import Steps
 from cilia.runtime.errors import Refused, Unavailable
 from cilia.store.kvstore import KvstoreError
 from services.policy.gateways.computation import DenialComputation, Groups
-from services.policy.resolution.gateway_backends import GatewayNode
+from services.policy.resolution.gateways import GatewayNode
 from services.policy.resolution.informer import PolicyInformer
 
 log = logging.getLogger(__name__)

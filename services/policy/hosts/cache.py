@@ -224,9 +224,6 @@ class HostCache:
         return (HostState.UNKNOWN, AWAY) if is_unknown else (report.state, report.reason)
 
 
-# In-memory copy of the host firewall's records in etcd.
-
-
 def decode_into(rows: dict[K, V], key: K, value: bytes | None, kind: type[V]) -> None:
     """Store a value. An unreadable one counts as deleted, so that its writer replaces it."""
     try:

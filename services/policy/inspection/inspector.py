@@ -46,7 +46,7 @@ from cilia.model.policy.stored.recovery import load_policy
 from cilia.runtime.concurrency.time_slice import TimeSlice, run_sliced
 from services.policy.changes.layer7 import stored_layer7_warnings
 from services.policy.changes.plan import object_key
-from services.policy.changes.tiers import tier_warnings
+from services.policy.changes.warnings import tier_warnings
 from services.policy.hosts.progress import Unsettled, find_lacking, find_unsettled, select_nodes, with_host_problem
 from services.policy.inspection.traits import Traits, find_conditions, read_traits
 from services.policy.realisation.waiter import RevisionWaiter

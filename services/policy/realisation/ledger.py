@@ -23,10 +23,8 @@ from cilia.contracts.realisation import Acknowledgement, NodeRealised, Realised
 from cilia.contracts.shared_rules import SHARED_RULES
 from cilia.contracts.shared_sets import is_shared_set
 from cilia.runtime.concurrency.time_slice import Steps
-from services.policy.realisation.hosts import HostSequences
 from services.policy.realisation.placement import IdentityPlacement, endpoint_counter
-from services.policy.realisation.sequences import Sequences, Subjects
-from services.policy.realisation.shared_sets import SharedSetVersions
+from services.policy.realisation.sequences import HostSequences, Sequences, SharedSetVersions, Subjects
 
 REMEMBERED_CHANGES: Final = 4096
 REMEMBERED_IDENTITIES: Final = 1024

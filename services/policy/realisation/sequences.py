@@ -1,6 +1,7 @@
-"""Stores the policy revision that a node has acknowledged for each identity, in compact arrays.
+"""Stores the revisions that nodes have acknowledged, by identity, host version and set. No I/O.
 
-500,000 pairs of node and identity take a few megabytes instead of hundreds.
+Those of identities are in compact arrays, so that 500,000 pairs of node and identity take a few
+megabytes instead of hundreds.
 """
 
 from array import array
@@ -9,7 +10,9 @@ from collections.abc import Callable, Iterable, Iterator, Mapping, Set
 from heapq import nlargest
 from typing import Final, cast
 
-from cilia.contracts.ids import Identity, Revision
+from cilia.contracts.host_policy import is_host_version
+from cilia.contracts.ids import Identity, NodeName, Revision
+from cilia.contracts.shared_sets import is_shared_set
 
 SPARE_SUBJECTS: Final = 32
 """Subjects kept without a known endpoint, because an acknowledgement can precede the endpoint."""
@@ -94,3 +97,77 @@ class Sequences:
     def by_subject(self) -> dict[Identity, Revision]:
         """Return the sequences of all subjects that the node has acknowledged."""
         return cast("dict[Identity, Revision]", dict(zip(self._subjects, self._sequences, strict=True)))
+
+
+class HostSequences:
+    """The host version that each node enforces, and the sequence that it has acknowledged."""
+
+    def __init__(self) -> None:
+        self._versions: dict[NodeName, Identity] = {}
+        self._sequences: dict[NodeName, int] = {}
+
+    def put(self, node: NodeName, version: Identity, revision: int) -> None:
+        """Record a node's version (0: none). It has to acknowledge only later revisions."""
+        if not version:
+            self._versions.pop(node, None)
+            self._sequences.pop(node, None)
+        elif self._versions.get(node) != version:
+            self._versions[node], self._sequences[node] = version, max(revision, self._sequences.get(node, 0))
+
+    def acknowledge(self, node: NodeName, sequences: Mapping[Identity, Revision]) -> None:
+        """Record an acknowledgement."""
+        if node in self._versions:
+            self._sequences[node] = max(
+                (self._sequences[node], *(sequences[each] for each in filter(is_host_version, sequences)))
+            )
+
+    def is_behind(self, node: NodeName, changed: Subjects, revision: Revision) -> bool:
+        """Return True if a node's version lacks the change of some subjects at a revision."""
+        return self._sequences.get(node, revision) < revision and self._versions[node] in changed
+
+    def find_behind(self, changed: Subjects, revision: Revision) -> Iterator[NodeName]:
+        """Yield all nodes for which :meth:`is_behind` holds."""
+        if self._versions and any(map(is_host_version, changed)):
+            yield from (node for node in self._versions if self.is_behind(node, changed, revision))
+
+
+class SharedSetVersions:
+    """The sequences of the shared sets, by node.
+
+    A shared peer set is a list of peer identities that the policies of several pods can refer to,
+    instead of each repeating it. Only the agents' acknowledgements show which nodes use a set. A
+    newly started replica has missed some acknowledgements, so it waits for every node once.
+    """
+
+    def __init__(self) -> None:
+        self.nodes: dict[NodeName, dict[Identity, Revision]] = {}
+        self.unknown: set[NodeName] = set()
+        """Nodes that may have sets from before this replica started."""
+
+    @property
+    def candidates(self) -> set[NodeName]:
+        """The nodes that have or may have any set."""
+        return self.unknown.union(self.nodes)
+
+    def forget(self, node: NodeName) -> None:
+        """Remove a node that has no endpoints."""
+        self.nodes.pop(node, None)
+        self.unknown.discard(node)
+
+    def acknowledge(self, node: NodeName, sequences: Mapping[Identity, Revision]) -> None:
+        """Record the sets in an acknowledgement. Sequence 0 means that the node has dropped one."""
+        if is_shared_set(max(sequences, default=0)):
+            self.unknown.discard(node)
+            held = self.nodes.pop(node, {}) | {each: sequences[each] for each in filter(is_shared_set, sequences)}
+            if held := {number: sequence for number, sequence in held.items() if sequence}:
+                self.nodes[node] = held
+
+    def record_confirmed(self, node: NodeName, revision: Revision) -> None:
+        """Record that all sets of a node have reached a revision."""
+        self.acknowledge(node, {number: max(each, revision) for number, each in self.nodes.get(node, {}).items()})
+
+    def is_behind(self, node: NodeName, changed: Subjects, revision: Revision) -> bool:
+        """Return True if a node may have one of some sets at an earlier revision."""
+        if node in self.unknown:
+            return is_shared_set(changed.highest)
+        return any(each < revision and number in changed for number, each in self.nodes.get(node, {}).items())

@@ -13,14 +13,16 @@ from dataclasses import dataclass
 from functools import partial
 from typing import Final
 
+import msgspec
 from msgspec.structs import replace
+from nats.aio.msg import Msg
 
 from cilia.bus import Bus
 from cilia.bus.rpc.fanout import Fanout
 from cilia.bus.rpc.node_poll import summarize_reasons, wait_seconds
 from cilia.contracts.agent import AGENT_POLICY_WAIT, AwaitPolicy, PolicyEnforced, RuleNeeds
 from cilia.contracts.ids import Identity, NodeName, Revision
-from cilia.contracts.realisation import Realised, WaitKnown, WaitRealised
+from cilia.contracts.realisation import Acknowledgement, Realised, WaitKnown, WaitRealised
 from cilia.runtime.concurrency.notify import Broadcast, finishes_within
 from cilia.runtime.concurrency.time_slice import TimeSlice, run_sliced
 from cilia.runtime.errors import Failure
@@ -201,3 +203,34 @@ async def _remove_done(late: list[NodeName], is_done: Callable[[NodeName], bool]
         if is_done(late[place]):
             del late[place]
         await time_slice.maybe_yield()
+
+
+async def receive_acknowledgements(
+    bus: Bus, ledger: RealisationLedger, learn_capacity: Callable[[NodeName, int], None], progressed: Broadcast
+) -> None:
+    """Record the agents' enforced revisions and policy map capacities until cancelled.
+
+    Every replica of the policy component receives them.
+    """
+    decoder, time_slice = msgspec.json.Decoder(Acknowledgement), TimeSlice(is_short=True)
+
+    async def deliver(message: Msg) -> None:
+        try:
+            acknowledgement = decoder.decode(message.data)
+            if message.subject != bus.subjects.ack(acknowledgement.node):
+                log.warning(
+                    "ignoring a policy acknowledgement on NATS subject %s, because it names another node, %r",
+                    message.subject,
+                    acknowledgement.node,
+                )
+                return
+            ledger.acknowledge(acknowledgement)
+        except (msgspec.DecodeError, OverflowError) as error:
+            log.warning("ignoring an invalid policy acknowledgement on NATS subject %s: %s", message.subject, error)
+            return
+        learn_capacity(acknowledgement.node, acknowledgement.capacity)
+        progressed.notify()
+        await time_slice.maybe_yield()  # queued messages are delivered without a pause
+
+    async with bus.subscribed(bus.subjects.ack(), deliver):
+        await asyncio.Event().wait()

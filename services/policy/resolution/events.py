@@ -20,9 +20,8 @@ from cilia.model.policy.engine.events import NetworksChanged, ServiceChanged
 from cilia.model.policy.stored.identity_endpoints import EndpointEvent
 from cilia.model.policy.stored.networks import read_networks, unreadable_networks
 from cilia.model.policy.stored.policies import unreadable_row
-from services.policy.hosts.contents import DocumentEvent, VersionEvent
-from services.policy.hosts.records import Version
-from services.policy.resolution.endpoint_slots import MAX_ID
+from services.policy.hosts.records import DocumentEvent, Version, VersionEvent
+from services.policy.resolution.identity_nodes import MAX_ID
 from services.policy.resolution.layout import layout_key, requires_reload, shared_epoch
 
 _ENDPOINT_DECODER: Final = msgspec.json.Decoder(Endpoint)

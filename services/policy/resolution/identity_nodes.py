@@ -1,13 +1,19 @@
 """Tracks which nodes have endpoints of each identity. No I/O."""
 
 import sys
+from array import array
+from bisect import bisect_left
 from collections import defaultdict
 from collections.abc import Mapping, Set
+from typing import Final, Generic, TypeVar
 
-from cilia.contracts.ids import Identity, NodeName
+from cilia.contracts.ids import EndpointId, Identity, NodeName
 from cilia.model.policy.stored.identity_endpoints import EndpointEvent
 from cilia.runtime.concurrency.time_slice import Steps
-from services.policy.resolution.endpoint_slots import EndpointSlots
+
+V = TypeVar("V")
+
+MAX_ID: Final = (1 << 64) - 1
 
 
 class IdentityNodes:
@@ -104,3 +110,26 @@ class IdentityNodes:
         if not nodes:
             del self._counts[identity], self._shared[identity]
             self._weights.pop(identity, None)
+
+
+class EndpointSlots(Generic[V]):
+    """Values in the order of their endpoint IDs, which must be 0 to MAX_ID.
+
+    It takes 16 bytes per endpoint. A dictionary needs up to 120 once pods have come and gone.
+    """
+
+    def __init__(self) -> None:
+        self._ids = array("Q")
+        self.values: list[V] = []
+
+    def exchange(self, endpoint: EndpointId, value: V | None) -> V | None:
+        """Store an endpoint's value, or remove it (None), and return the previous value."""
+        ids, before = self._ids, None
+        place = bisect_left(ids, endpoint)
+        if place < len(ids) and ids[place] == endpoint:
+            del ids[place]
+            before = self.values.pop(place)
+        if value is not None:
+            ids.insert(place, endpoint)
+            self.values.insert(place, value)
+        return before

@@ -58,8 +58,7 @@ from services.policy.resolution.events import (
     unreadable_event,
 )
 from services.policy.resolution.firewalls import KnownHosts
-from services.policy.resolution.gateway_access import GatewayAccess
-from services.policy.resolution.gateway_backends import GatewayBackends
+from services.policy.resolution.gateways import GatewayAccess, GatewayBackends
 from services.policy.resolution.identity_nodes import IdentityNodes
 from services.policy.resolution.journal import Journal
 from services.policy.resolution.layout import layout_key, shared_epoch

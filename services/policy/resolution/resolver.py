@@ -38,7 +38,7 @@ from cilia.model.policy.stored.identity_endpoints import EndpointEvent, Identity
 from cilia.model.policy.stored.policies import put_policy, services_of
 from cilia.runtime.diagnostics.metrics import counter
 from cilia.runtime.errors import Refused
-from services.policy.hosts.contents import DocumentEvent, VersionContents, VersionEvent
+from services.policy.hosts.records import DocumentEvent, VersionContents, VersionEvent
 from services.policy.resolution.dry_run import DesiredPolicies, EntryCounts, Extent
 from services.policy.resolution.events import AddressEvent, CauseEvent, Event, IdentityEvent, PolicyEvent
 from services.policy.resolution.firewalls import KnownHosts, find_firewalls

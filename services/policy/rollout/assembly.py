@@ -21,8 +21,7 @@ from services.policy.hosts.cache import NO_LABELS
 from services.policy.hosts.plan import Planner
 from services.policy.hosts.progress import PAUSE_SECONDS_PER_NODE, find_unsettled, needs_user, summarize
 from services.policy.resolution.informer import PolicyInformer
-from services.policy.rollout.requests import HostRequests
-from services.policy.rollout.writes import write_records
+from services.policy.rollout.requests import HostRequests, write_records
 
 GRACE_SECONDS: Final = 15.0
 """Time after an assignment from which ``cilia status`` names a node that has not confirmed it."""

@@ -3,7 +3,7 @@
 import asyncio
 import logging
 import time
-from collections.abc import Collection, Iterable
+from collections.abc import Collection, Iterable, Iterator
 from dataclasses import dataclass
 from typing import Final, TypeVar
 
@@ -35,14 +35,14 @@ from cilia.model.policy.stored.policies import prefixes_of
 from cilia.model.policy.stored.recovery import load_policy
 from cilia.runtime.concurrency.notify import finishes_within
 from cilia.runtime.errors import Refused, Unavailable
-from cilia.store.kvstore import Txn, absent, put
+from cilia.store.kvstore import Op, Txn, absent, delete, put, unchanged
+from cilia.store.kvstore.limits import Limits
 from cilia.store.replica.history import check_text
 from services.policy.changes.errors import ATTEMPTS
 from services.policy.hosts.cache import UNASSIGNED
 from services.policy.hosts.plan import Writes, next_attempt
 from services.policy.hosts.records import Assigned, Version
 from services.policy.resolution.informer import PolicyInformer
-from services.policy.rollout.writes import catch_up, write_records
 
 log = logging.getLogger(__name__)
 
@@ -213,3 +213,45 @@ def _rebuild(row: PolicyObject) -> PolicyObject:
 
 def _invalid(field: str, value: object, reason: str) -> Refused:
     return Refused(Problem(ProblemCode.INVALID, f"{field} {value} {reason}", field, str(value)))
+
+
+async def write_records(informer: PolicyInformer, writes: Writes) -> bool:
+    """Write what was just planned from the cache, and wait until the cache has the outcome.
+
+    The write conflicts if another replica has written versions or assignments since they were read.
+
+    Returns:
+        False after a conflict. Some of the first keys may have been written.
+
+    Raises:
+        Unavailable: etcd does not respond, or is being refilled.
+    """
+    key, head = informer.keys.hosts.head, informer.hosts.stored.head_revision
+    await informer.mirror.confirm_complete()
+    for operations in _split(writes, informer.etcd.limits.group):
+        condition = unchanged(key, head) if head else absent(key)
+        outcome = await informer.etcd.txn(Txn((condition,), (*operations, put(key, b""))))
+        if not outcome.succeeded:
+            await catch_up(informer)
+            return False
+        head = outcome.revision
+    await informer.reach_hosts(head)
+    return True
+
+
+async def catch_up(informer: PolicyInformer) -> None:
+    """Wait until the cache has everything that etcd has now."""
+    await informer.reach_hosts(await informer.etcd.put(informer.keys.progress(informer.subject), b""))
+
+
+def _split(writes: Writes, limits: Limits) -> Iterator[list[Op]]:
+    batch, size = list[Op](), 0
+    for key, value in writes.items():
+        added = len(key) + len(value or b"")
+        if batch and (len(batch) + 1 >= limits.operations or size + added > limits.size_bytes // 2):
+            yield batch
+            batch, size = [], 0
+        batch.append(delete(key) if value is None else put(key, value))
+        size += added
+    if batch:
+        yield batch

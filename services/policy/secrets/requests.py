@@ -258,9 +258,6 @@ def _summarise(name: str, row: StoredSecret | None, users: Sequence[str]) -> Sec
     )
 
 
-# Finds the policies that name a secret, and the nodes that need it.
-
-
 def secrets_in(specs: Iterable[Spec]) -> set[str]:
     """Return the names of the secrets in the rules of some specs."""
     return {str(ref) for spec in specs for rule in spec.rules if rule.layer7 for ref in rule.layer7.secrets}

@@ -29,7 +29,7 @@ from cilia.contracts.tables import Endpoint
 from laboratory.balancing.manifests import Manifest
 from services.loadbalancer.gateways.derivation import GatewayTables
 from services.loadbalancer.gateways.placement import build_service
-from services.loadbalancer.state.placements import GATEWAY_AUTHOR, Placement
+from services.loadbalancer.state.readers import GATEWAY_AUTHOR, Placement
 from tests.unit.loadbalancer.replica import Replica, running
 from tests.unit.loadbalancer.world import KEYS, pool, service
 

@@ -8,9 +8,8 @@ from cilia.contracts.node_labels import NodeLabels
 from cilia.contracts.tables import Node
 from cilia.model.allocation.errors import NoCapacity
 from services.loadbalancer.egress import admission
-from services.loadbalancer.egress.conditions import policy_conditions
+from services.loadbalancer.egress.conditions import find_overlaps, find_rivals, policy_conditions
 from services.loadbalancer.egress.derivation import KEY_PREFIX, PENDING, PolicyReport
-from services.loadbalancer.egress.overlaps import find_overlaps, find_rivals
 from services.loadbalancer.state.pods import labels_of
 from tests.unit.loadbalancer.world import KEYS, World, finish
 from tests.unit.model.egress.objects import entry, having, manifest

@@ -7,8 +7,8 @@ from cilia.contracts.gateway_labels import replica_labels
 from cilia.contracts.labels import canonical, split_workload
 from cilia.contracts.tables import Endpoint, Node
 from cilia.model.allocation.errors import BadObject, ValueTaken
+from services.loadbalancer.gateways.checks import describe_shortage, find_replicas
 from services.loadbalancer.gateways.services import find_changes, plan_service
-from services.loadbalancer.gateways.surveys import describe_shortage, find_replicas
 from tests.unit.loadbalancer.world import KEYS, POOL, finish, pool, service
 from tests.unit.model.gateway.world import SHARED, ingress
 

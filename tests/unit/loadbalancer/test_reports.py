@@ -6,9 +6,8 @@ import pytest
 
 from cilia.contracts.announcements import Announced
 from cilia.runtime.errors import NoResponders
-from services.loadbalancer.advertising.checks import PoolChecks
+from services.loadbalancer.advertising.checks import GRACE_SECONDS, AnnouncementReports, PoolChecks
 from services.loadbalancer.advertising.conditions import CONFIRMED, PENDING
-from services.loadbalancer.advertising.reports import GRACE_SECONDS, AnnouncementReports
 
 ADDRESS = "203.0.113.1"
 HOLDS = Announced((ADDRESS,), (ADDRESS,))

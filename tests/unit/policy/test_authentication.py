@@ -6,7 +6,7 @@ import pytest
 from cilia.contracts.encryption import Phase, Plan, Step
 from cilia.contracts.policies import ApplyPolicies, PolicyFile, SyncPolicies
 from cilia.runtime.errors import Refused
-from services.policy.changes.transaction import read_stored
+from services.policy.changes.plan import read_stored
 from tests.fakes.etcd import FakeEtcd
 from tests.unit.policy.test_requests import KEYS, requests, text
 

@@ -20,8 +20,8 @@ from cilia.store.kvstore import Record, Txn, put
 from cilia.store.replica.history import History
 from services.policy.changes.errors import ATTEMPTS
 from services.policy.changes.store import Store
-from services.policy.history.blame import blame
 from services.policy.history.revisions import documents_at, find_origin
+from services.policy.requests import blame
 from services.policy.resolution.dry_run import DesiredPolicies
 from tests.fakes.clock import in_fake_time
 from tests.fakes.etcd import FakeEtcd

@@ -25,8 +25,7 @@ from services.policy.hosts.progress import find_lacking, find_unsettled, with_ho
 from services.policy.resolution.confirming_nodes import ConfirmingNodeFinder
 from services.policy.rollout import assembly
 from services.policy.rollout.assembly import HostAssigner
-from services.policy.rollout.requests import HostRequests
-from services.policy.rollout.writes import catch_up, write_records
+from services.policy.rollout.requests import HostRequests, catch_up, write_records
 from tests.fakes.etcd import FakeEtcd
 from tests.unit.policy.changes_of import identity
 from tests.unit.policy.replica import KEYS, Replica, put_fact, replica

@@ -8,7 +8,7 @@ from cilia.model import name_capacity
 from cilia.model.dns import automaton
 from cilia.model.name_capacity import TooManyNames
 from cilia.model.policy.language.parse import decode_object
-from services.policy.changes.dns_rules import check_dns_rules
+from services.policy.changes.warnings import check_dns_rules
 from tests.unit.model.policy.names import ANY_LOOKUP, fqdns, row
 from tests.unit.policy.replica import Replica, replica, small_cluster
 

@@ -14,8 +14,15 @@ from cilia.model.policy.language.parse import decode_object, put_in_shadow
 from cilia.model.policy.stored.policies import prefixes_of
 from cilia.store.kvstore import Record
 from services.policy.changes.errors import NoSuchPolicies, OwnedByOthers
-from services.policy.changes.plan import ChangeCause, ChangePlan, ChangeRequest, plan_sync, restore
-from services.policy.changes.transaction import read_stored, write_change
+from services.policy.changes.plan import (
+    ChangeCause,
+    ChangePlan,
+    ChangeRequest,
+    plan_sync,
+    read_stored,
+    restore,
+    write_change,
+)
 from services.policy.resolution.dry_run import DesiredPolicies
 from services.policy.resolution.stored import StoredPolicy
 

@@ -12,9 +12,8 @@ from cilia.contracts.realisation import Acknowledgement, WaitKnown, WaitRealised
 from cilia.contracts.tables import FIRST_PEER_SET
 from cilia.runtime.concurrency.notify import Broadcast
 from cilia.store.kvstore import Restored
-from services.policy.realisation.acknowledgements import receive_acknowledgements
 from services.policy.realisation.ledger import RealisationLedger
-from services.policy.realisation.waiter import MANY_NODES, RevisionWaiter
+from services.policy.realisation.waiter import MANY_NODES, RevisionWaiter, receive_acknowledgements
 from tests.fakes.bus import Broker, FakeBus
 from tests.fakes.clock import in_fake_time, now, settle
 from tests.unit.policy.agents import answer

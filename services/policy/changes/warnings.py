@@ -1,4 +1,4 @@
-"""Finds the warnings that depend on the cluster's ClusterNetworkPolicies."""
+"""Finds the warnings that depend on other policies: on ClusterNetworkPolicies and DNS rules."""
 
 from collections.abc import Collection, Mapping, Sequence
 from contextlib import suppress
@@ -9,6 +9,7 @@ from cilia.contracts.policies import ChangeAction, PoliciesChanged
 from cilia.model.policy.engine.rules import Policy
 from cilia.model.policy.explain.tier_warnings import TierWarnings
 from cilia.model.policy.language.cluster_policy import KCNP
+from cilia.model.policy.language.name_warnings import dependent_specs, missing_dns_rules
 from cilia.runtime.errors import Unavailable
 from services.policy.resolution.informer import PolicyInformer
 
@@ -44,3 +45,16 @@ async def tier_warnings(
 
     warnings = await informer.turns.run(lambda: TierWarnings(map(find, sorted(tiered))))
     return {key: await informer.turns.run(partial(check, key)) for key in [*keys][:MAX_CHECKED]}
+
+
+async def check_dns_rules(
+    informer: PolicyInformer, policies: Sequence[Policy], changed: PoliciesChanged, is_dry_run: bool
+) -> dict[str, str]:
+    """Warn about the policies whose ``toFQDNs`` has no DNS rule in any policy, by key."""
+    if not any(map(dependent_specs, policies)):
+        return {}
+    replaced = {each.key for each in changed.changes if each.action is not ChangeAction.UNCHANGED}
+    if replaced and not is_dry_run:  # another replica may have stored the DNS rule just before
+        with suppress(Unavailable):  # the change is stored, so the request must not fail
+            await informer.reach_in_time(changed.revision)
+    return await informer.turns.run(lambda: missing_dns_rules(policies, informer.resolver.current(), replaced))
