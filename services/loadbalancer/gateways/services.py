@@ -94,9 +94,7 @@ class GatewayServices:
                 async with informer.turn:
                     revision, gateways = informer.revision, self._list_gateways()
                 found = {gateway: await self._update(gateway) for gateway in sorted(gateways)}
-                self._feature.tables.refused_services = {
-                    gateway: problem for gateway, problem in found.items() if problem
-                }
+                self._feature.tables.refused_services = {name: text for name, text in found.items() if text}
                 if not gateways:
                     await self._publisher.workloads_changed.wait_until(lambda: bool(self._list_gateways()))
                     continue
@@ -126,9 +124,8 @@ class GatewayServices:
                 await run_sliced(plan(informer.cache))  # a refusal must not reach etcd in each round
             await self._store.change(plan, PolicyRevision(GATEWAY_AUTHOR, time.time_ns(), "place gateway", ()))
         except (BadLabel, BadPolicy, KvstoreError, Refused, Unavailable) as error:
-            if (problem := f"failed to store its Service: {error}") != self._feature.tables.refused_services.get(
-                gateway
-            ):
+            problem = f"failed to store its Service: {error}"
+            if problem != self._feature.tables.refused_services.get(gateway):
                 log.warning("gateway %s: %s", gateway, problem)
             return problem
         return ""
