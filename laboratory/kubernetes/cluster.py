@@ -84,12 +84,6 @@ class KubernetesCluster(Clients):
         node.ctr("images", "import", "-", source=write_image(self.directory))
         self.kubectl("wait", "--for=create", f"node/{node.name}", "--timeout=120s")
 
-    def remove_added_nodes(self) -> None:
-        """Destroy the nodes that :meth:`add_node` has added, and delete their Node objects."""
-        for node in self.nodes[NODES:]:
-            self.destroy(node)
-            self.kubectl("delete", "node", node.name)
-
     def node(self, name: str) -> Node:
         """Return a node by its name."""
         return next(node for node in self.nodes if node.name == name)

@@ -3,7 +3,7 @@
 from typing import Final
 
 from cilia.bus import Bus
-from cilia.contracts.gateway_secrets import MISSING, TLS_ITEMS, access_keys
+from cilia.contracts.gateway_secrets import MISSING, TLS_ITEMS
 from cilia.contracts.keys import Keys
 from cilia.contracts.principals import Role
 from cilia.contracts.secrets import (
@@ -36,9 +36,6 @@ class GatewaySecrets(PolicySecrets):
     @property
     def _max_watched(self) -> int:
         return MAX_CERTIFICATES
-
-    async def _has_users(self, keys: Keys, term: Term) -> bool:
-        return bool((await term.etcd.range(access_keys(keys), keys_only=True))[0])
 
     async def _copy_secret(self, stored: SecretSummary) -> str:
         name, items, problem = stored.name, dict[str, bytes](), ""

@@ -75,8 +75,6 @@ class PolicySecrets:
 
     async def wait_for_sync(self, keys: Keys, term: Term) -> None:
         """Wait until the Secrets of the policies that etcd has now are imported."""
-        if not await self._has_users(keys, term):  # older NATS permissions deny the list
-            return
         revision = await term.etcd.put(keys.progress(Role.KUBERNETES), b"")
         while self._copied < revision:
             self._policies = max(self._policies, revision)
@@ -86,10 +84,6 @@ class PolicySecrets:
     @property
     def _max_watched(self) -> int:
         return MAX_WATCHED
-
-    async def _has_users(self, keys: Keys, term: Term) -> bool:
-        records = [each for prefix in keys.policy_prefixes for each in (await term.etcd.range(prefix))[0]]
-        return any(b"secret" in each.value for each in records)
 
     async def _receive_beacon(self, message: Msg) -> None:
         beacon = msgspec.json.decode(message.data, type=SecretsBeacon)

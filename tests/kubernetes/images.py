@@ -31,7 +31,6 @@ from tests.compose.engine import start_engine
 from tests.compose.packages import PROGRAMS, prepare_programs
 from tools.tree import ROOT
 
-PROJECT: Final = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]
 VERSION: Final = __version__
 IMAGES: Final = ("cilia", "cilia-etcd", "cilia-nats")
 INPUTS: Final = ("Dockerfile", "requirements.lock", "deploy/on-change")
@@ -95,6 +94,11 @@ def load_images(cluster: KubernetesCluster, version: str = VERSION, tree: Path =
         list(threads.map(load, runtimes))
 
 
+def image_options(tag: str) -> list[str]:
+    """Return the options of ``cilia install`` that select the images of :func:`load_images`."""
+    return [f"--set=images.{name.removeprefix('cilia-')}={name}:{tag}" for name in IMAGES]
+
+
 def load_cilium(cluster: KubernetesCluster, directory: Path) -> None:
     """Give nodes that have Cilia's images one of Cilium too, with the programs of a directory."""
     image = cluster.directory / "cilium.tar"
@@ -121,7 +125,8 @@ def _busybox_layer() -> bytes:
 
 def _tree_layer(version: str, tree: Path) -> bytes:
     """Return the layer that replaces the installed packages and commands by the tree's."""
-    files = {f"opt/cilia/bin/{name}": SCRIPT.format(*at.split(":")).encode() for name, at in PROJECT["scripts"].items()}
+    scripts = tomllib.loads((tree / "pyproject.toml").read_text())["project"]["scripts"]
+    files = {f"opt/cilia/bin/{name}": SCRIPT.format(*at.split(":")).encode() for name, at in scripts.items()}
     files |= {f"{PACKAGES}/{package}/.wh..wh..opq": b"" for package in ("cilia", "services")}  # hide what is below
     files |= {f"opt/cilia/bin/{script.name}": script.read_bytes() for script in tree.glob("deploy/cilia-*")}
     layer = io.BytesIO(archive({**files, "opt/cilia/release": version.encode()}))

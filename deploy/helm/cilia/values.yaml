@@ -21,17 +21,15 @@ images:
   # Names of the Secrets with credentials for the image registry.
   pullSecrets: []
 
-# If empty, Kubernetes schedules the control plane, and any node can be replaced
-# (docs/reference/chart.md). Otherwise the control plane is pinned to these nodes, each with its
-# InternalIP: `[{name: node1, address: 192.0.2.1}]`.
+# Must be empty. If an installation has nodes here, move it with `cilia upgrade --control-plane auto`
+# of release 0.4 before you upgrade it.
 controlPlane: []
 
-# Labels that a node must have to run the control plane and to hold its private keys. It cannot be
-# combined with `controlPlane`.
+# Labels that a node must have to run the control plane and to hold its private keys.
 nodeSelector: {}
 
 # Affinity of the control plane's pods. They prefer Kubernetes' control-plane nodes, unless you give
-# other preferred nodes here. It cannot be combined with `controlPlane`.
+# other preferred nodes here.
 affinity: {}
 
 # Additional labels of all of Cilia's pods.
@@ -420,16 +418,15 @@ history:
 
 # A combined control plane, which saves memory in small clusters (docs/operations/sizing.md).
 singleProcess:
-  # Run all enabled control-plane components in one process and one Deployment. With `null`, they
-  # run in one process unless `controlPlane` is set.
-  enabled: null
+  # Run all enabled control-plane components in one process and one Deployment.
+  enabled: true
   # Port of the combined `/healthz` and `/metrics`. Each component also keeps its own port.
   port: 9970
   # Resource requests and limits of the combined process. They replace `services.*.resources`.
   resources: {requests: {cpu: 100m, memory: 160Mi}}
 
 # Tolerations of the control plane. With the defaults, its pods start before the pod network works,
-# and leave a node that is drained or unreachable. A pinned etcd and NATS tolerate every taint.
+# and leave a node that is drained or unreachable.
 tolerations:
   - {key: node-role.kubernetes.io/control-plane, operator: Exists}
   - {key: CriticalAddonsOnly, operator: Exists}
@@ -522,7 +519,7 @@ etcd:
   quotaBytes: 0
   # How long Kubernetes must report the nodes of etcd's majority as unreachable or deleted before
   # Cilia rebuilds etcd on other nodes. A longer time keeps the policy history through slow reboots,
-  # but delays new pods after a real loss. It does not apply with `controlPlane`.
+  # but delays new pods after a real loss.
   rebuildSeconds: 15
   # Resource requests and limits of etcd.
   resources: {requests: {cpu: 100m, memory: 80Mi}}
@@ -532,7 +529,7 @@ nats:
   # Resource requests and limits of NATS.
   resources: {requests: {cpu: 100m, memory: 64Mi}}
 
-# The issuer, which creates and renews Cilia's certificates. It runs in each NATS pod.
+# The issuer, which creates and renews Cilia's certificates. It runs in each pod of `cilia-server`.
 issuer:
   # Port of the issuer's `/healthz`.
   port: 9979

@@ -1,8 +1,7 @@
 """Maintains the policy ``cilia-control-plane``, which denies pods access to Cilia's own servers.
 
-The first installation of the chart cannot create this policy, because its CRD does not exist yet.
-Later Helm revisions can contain it, so it is written as Helm would write it: an upgrade or a
-rollback then adopts it without a conflict.
+The chart cannot contain this policy, because its CRD does not exist at the first installation. It
+has Helm's marks and field manager, because the chart of release 0.4 may have written it.
 """
 
 import asyncio
@@ -29,8 +28,6 @@ CHECK_SECONDS: Final = 10.0
 _ROLES: Final = Resource("rbac.authorization.k8s.io/v1", "ClusterRole", "clusterroles")
 _OWNER: Final = "cilia-kubernetes"
 """The chart's ClusterRole. Kubernetes deletes the policy with it when Cilia is uninstalled."""
-_KEEP: Final = {"helm.sh/resource-policy": "keep"}
-"""Stops Helm from deleting the policy when it goes to a revision that lacks it."""
 _LABELS: Final = {
     "app.kubernetes.io/name": "cilia",
     "app.kubernetes.io/component": "control-plane",
@@ -88,13 +85,13 @@ async def sync_policy(api: Writer, release: str, ports: Sequence[int]) -> None:
     found = _Policy()
     with suppress(NotFound):
         found = await api.client.call(Request("GET", POLICIES.path(NAME)), _Policy)
-    present, wanted, spec = (found.metadata.annotations or {}).items(), of_release | _KEEP, _make_spec(ports)
+    is_of_release, spec = of_release.items() <= (found.metadata.annotations or {}).items(), _make_spec(ports)
     if not ports:
-        if of_release.items() <= present:
+        if is_of_release:
             await api.delete(POLICIES, found.metadata)
             log.info("deleted the policy %s", NAME)
-    elif not (found.spec == spec and wanted.items() <= present and found.metadata.owner_references):
-        await _apply(api, wanted, spec)
+    elif not (found.spec == spec and is_of_release and found.metadata.owner_references):
+        await _apply(api, of_release, spec)
         log.info("wrote the policy %s", NAME)
 
 

@@ -1,16 +1,14 @@
 """Issues and renews the TLS certificates of a Cilia installation on Kubernetes.
 
-The process that does this, the *issuer*, runs next to each NATS server.
+The *issuer*, which does this, is part of the manager in each server pod.
 
 Issuers keep all their state in the API server, so they need no leader election.
 
 ============  ====================================================================================
 certificates  decides when to renew a certificate, and issues the new one; no I/O
 secrets       the CAs, and the credentials of etcd, the components and the admin
-roster        the nodes that may have a certificate
-issuer        the loops that maintain the Secrets, and configure permissions in NATS and etcd
+members       the nodes that may have a certificate
+issuer        renews the Secrets and the pod's own certificates, and writes the users of NATS
 requests      handles a node's certificate request
-applicant     the process next to each agent that sends the certificate request
-etcd          adds and replaces etcd's members
 ============  ====================================================================================
 """

@@ -10,7 +10,6 @@ from contextlib import suppress
 from dataclasses import dataclass
 from datetime import datetime
 from functools import partial
-from http import HTTPStatus
 from typing import Final
 
 from cilia.contracts.installation import (
@@ -30,7 +29,7 @@ from cilia.runtime.pki.authority import IssuedCert, make_authority, read_certifi
 from cilia.runtime.pki.sealing import KEY_HOLDERS, SECRETS_KEY, make_key
 from cilia.runtime.pki.secret import AUTHORITY_NAMES, extra_authority
 from services.kubernetes.api.client import Client, Request
-from services.kubernetes.api.errors import Conflict, NotFound, Rejected
+from services.kubernetes.api.errors import Conflict, NotFound
 from services.kubernetes.api.objects import Metadata, Part
 from services.kubernetes.api.resources import SECRETS
 from services.kubernetes.enrolment.certificates import Files, Signer
@@ -61,12 +60,10 @@ class Keyring:
 
     signer: Signer
     peer_signer: Signer
-    peers: Files
-    """The credentials that pinned NATS servers and etcd members share for their own connections."""
     generations: Mapping[Principal, str]
 
 
-async def ensure_secrets(client: Client, config: Config, now: datetime, *, is_pinned: bool = True) -> Keyring:
+async def ensure_secrets(client: Client, config: Config, now: datetime) -> Keyring:
     """Create or renew all Secrets, and return their contents.
 
     Raises:
@@ -87,37 +84,30 @@ async def ensure_secrets(client: Client, config: Config, now: datetime, *, is_pi
     peer_signer = Signer(of_peers, config.hosts, is_of_peers=True, also_trusted=extra_authority(keys, "peers"))
     # This is a separate Secret, because a node can read all of a Secret if its pod mounts any part.
     await keep(TRUST_SECRET, lambda _: {CA_FILE: signer.trusted})
-    peers = await keep("cilia-peers", partial(peer_signer.renew, Principal(Role.ETCD), now=now)) if is_pinned else {}
     place = {URLS_KEY: config.nats_urls.encode(), CLUSTER_KEY: config.cluster.encode()}
 
     def renew(role: Role, files: Files) -> Files:
         shared = {SECRETS_KEY: keys[SECRETS_KEY]} if role in KEY_HOLDERS else {}
         return {**signer.renew(Principal(role), files, now), **shared}
 
-    roles = (*ELECTED, Role.HUBBLE, *((Role.ETCD, Role.KEEPER) if is_pinned else ()))
-    kept = [await keep(f"cilia-{role}", partial(renew, role)) for role in roles]
+    kept = [await keep(f"cilia-{role}", partial(renew, role)) for role in (*ELECTED, Role.HUBBLE)]
     kept.append(await keep(ADMIN_SECRET, lambda files: {**signer.renew(ADMIN, files, now), **place}))
-    try:
-        kept.append(await keep(OBSERVER_SECRET, lambda files: {**signer.renew(OBSERVER, files, now), **place}))
-    except Rejected as error:
-        if error.status.code != HTTPStatus.FORBIDDEN:
-            raise
-        log.warning("failed to read the Secret %s, which an older chart does not allow: %s", OBSERVER_SECRET, error)
+    kept.append(await keep(OBSERVER_SECRET, lambda files: {**signer.renew(OBSERVER, files, now), **place}))
     holders = (read_certificate(files[CERTIFICATE]) for files in kept)
-    return Keyring(signer, peer_signer, peers, {holder.principal: holder.generation for holder in holders})
+    return Keyring(signer, peer_signer, {holder.principal: holder.generation for holder in holders})
 
 
 async def record_members(client: Client, namespace: str, peer_urls: Iterable[str], *, cluster: str) -> None:
-    """Store etcd's member list, one URL per line, for etcd's init container and the chart's checks.
+    """Store etcd's member list, one URL per line, for a leader that has lost its record.
 
-    The chart's admission policy reads the annotations, because it cannot decode a Secret's data.
+    The chart's admission policy reads the cluster's name from an annotation, because
+    it cannot decode a Secret's data.
 
     Raises:
         Unavailable: The API server does not respond, or refuses.
     """
-    urls = sorted(peer_urls)
-    files = {"members": "\n".join(urls).encode()}
-    annotations = {"cilia.io/cluster": cluster, "cilia.io/peer-urls": ",".join(urls)}
+    files = {"members": "\n".join(sorted(peer_urls)).encode()}
+    annotations = {"cilia.io/cluster": cluster}
     await _update_secret(client, namespace, MEMBERS_SECRET, lambda _: files, annotations=annotations)
 
 

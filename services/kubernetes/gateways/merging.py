@@ -1,6 +1,8 @@
 """Merges a manifest into an existing object in three ways, as ``kubectl apply`` does. No I/O.
 
-Fields that the API server or other controllers have added stay.
+Fields that the API server or other controllers have added stay. Server-side apply cannot replace
+this module: it never removes a field that another field manager has written, such as a port of a
+Service that Cilium has created, or that Cilia has written with PUT.
 """
 
 import json

@@ -22,7 +22,7 @@ async def run(config: Config) -> None:
     add_process_metrics(metrics)
     async with stop_on_signals(SIGTERM, SIGINT) as signalled, connect_api(config.api) as client:
         context = Context(client, config)
-        issuer = Issuer(client, config.issuer(Servers(epoch="")), is_pinned=False)
+        issuer = Issuer(client, config.issuer(Servers(epoch="")))
         local = LocalServers(context, issuer)
 
         async def stop_after_hand_over() -> None:

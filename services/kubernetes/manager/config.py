@@ -81,7 +81,6 @@ class Config(Struct, frozen=True, kw_only=True):
             hosts=(self.ipv4, servers.server_name),
             listen=f"{self.ipv4}:{self.ports.issuer}",
             nats_urls=",".join(servers.nats),
-            etcd_endpoints=(),
             cluster=self.cluster,
             directory=self.directory,
         )

@@ -88,7 +88,7 @@ class Inventory:
 
     @property
     def server_deployment(self) -> Deployment | None:
-        """The Deployment of the server pods; None while Cilia is being removed or pinned."""
+        """The Deployment of the server pods; None while Cilia is being removed."""
         found = self.deployments.objects.get(self._server_key)
         return found if found and not found.metadata.deletion_timestamp else None
 

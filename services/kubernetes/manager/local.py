@@ -22,6 +22,8 @@ from services.kubernetes.manager.record import Member, Phase, Record, new_token
 log = logging.getLogger(__name__)
 
 CHECK_SECONDS: Final = 2.0
+RENEW_SECONDS: Final = 60.0
+"""Interval at which the Secrets and this pod's certificates are checked."""
 HUNG_SECONDS: Final = 90.0
 """An etcd that responds to no probe for this long is restarted."""
 SUCCESSOR_SECONDS: Final = 10.0
@@ -118,7 +120,7 @@ class LocalServers:
         config = self._config.issuer(record.servers(self._config.ports))
         if config != self._issuer.config or time.monotonic() >= self._renew_at:
             await self._issuer.refresh_credentials(config)
-            self._renew_at = time.monotonic() + config.refresh_seconds
+            self._renew_at = time.monotonic() + RENEW_SECONDS
             await self._issuer.is_serving.wait()
 
     def _run_nats(self, record: Record) -> None:
@@ -162,12 +164,10 @@ class LocalServers:
 class DataDirectory:
     """The directory. It may be changed only while etcd is stopped.
 
-    ===============
-    ================================================================================= member etcd's
-    own files token names the membership to which they belong (:attr:`~.record.Member.token`)
-    member.previous the files of the membership before it restored a snapshot that ``cilia restore``
-    has unpacked ===============
-    =================================================================================
+    - ``member``: etcd's own files.
+    - ``token``: names the membership to which they belong (:attr:`~.record.Member.token`).
+    - ``member.previous``: the files of the membership before it.
+    - ``restored``: a snapshot that ``cilia restore`` has unpacked.
     """
 
     def __init__(self, path: Path) -> None:
@@ -205,12 +205,9 @@ class ServerProcess:
 
     The servers keep running while the manager restarts, because their orders stay in these files:
 
-    =========
-    ======================================================================================= wanted
-    ``run NAME`` or ``stop NAME``; any change stops the running process arguments further arguments
-    for the next start, one per line current the script's copy of ``wanted``, once it has stopped
-    the previous process =========
-    =======================================================================================
+    - ``wanted``: ``run NAME`` or ``stop NAME``; any change stops the running process.
+    - ``arguments``: further arguments for the next start, one per line.
+    - ``current``: the script's copy of ``wanted``, once it has stopped the previous process.
     """
 
     def __init__(self, directory: Path) -> None:

@@ -7,8 +7,8 @@ from typing import Final, NamedTuple
 from cilia.runtime.errors import Unavailable
 from cilia.store.kvstore.channel import Channel
 from cilia.store.kvstore.errors import KvstoreError
-from services.kubernetes.enrolment.etcd.membership import Membership
 from services.kubernetes.manager.config import Config
+from services.kubernetes.manager.membership import Membership
 
 REPLY_SECONDS: Final = 2.0
 

@@ -110,7 +110,7 @@ class LabelSender:
     async def _reconcile(self, name: str) -> bool:
         member, stored = self._members.objects.get(name), self._stored.objects.get(name)
         if member is None:
-            # An older ipam removes a node without its labels.
+            # A restored backup of an early release can have labels of a removed node.
             if stored and await self._term.etcd.get(self._keys.node(NodeName(name))) is None:
                 await self._send(name, None, stored)
         elif node := self._nodes.objects.get(member.in_kubernetes):

@@ -12,13 +12,16 @@ from cilia.cli.commands.kubernetes.release import chart
 from laboratory.kubernetes.clients import Clients
 
 Json = dict[str, Any]
-POLICY_KIND = "--api-versions=cilium.io/v2/CiliumClusterwideNetworkPolicy"
 
 
-def values(nodes: int = 2, **more: object) -> Json:
-    """Return the values that ``cilia install`` would find, and more."""
-    found = [{"name": f"node{number}", "address": f"192.0.2.{number}"} for number in range(1, nodes + 1)]
-    return {"controlPlane": found, "apiServers": ["https://192.0.2.1:6443"], **more}
+def values(**more: object) -> Json:
+    """Return values with an API server, and with a Deployment for each component."""
+    return {"apiServers": ["https://192.0.2.1:6443"], "singleProcess": {"enabled": False}, **more}
+
+
+def usual_values(**more: object) -> Json:
+    """Return values with an API server, and with the default of one control-plane process."""
+    return {"apiServers": ["https://192.0.2.1:6443"], **more}
 
 
 def helm(clients: Clients, given: Json, *words: str) -> str:

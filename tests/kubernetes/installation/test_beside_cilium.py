@@ -7,9 +7,9 @@ import pytest
 from cilia.contracts.migration import NETWORK_LABEL
 from cilia.migration.progress import KEEP_OFF
 from laboratory.errors import CommandFailed
-from tests.kubernetes.installation.chart import containers, environment, helm, render, values
+from tests.kubernetes.installation.chart import containers, environment, helm, render, usual_values
 
-BESIDE = values(0, besideCilium=True, cluster="default")
+BESIDE = usual_values(besideCilium=True, cluster="default")
 
 
 def test_node_pods_run_only_on_moved_nodes(apiserver):

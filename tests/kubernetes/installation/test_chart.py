@@ -18,10 +18,9 @@ from laboratory.kubernetes.apiserver import ApiServer
 from services.agent.base.config import Config
 from services.agent.features.dns.settings import DnsConfig
 from services.policy.config import Config as PolicyConfig
-from tests.kubernetes.installation.chart import Json, containers, environment, helm, render, values
+from tests.kubernetes.installation.chart import Json, containers, environment, helm, render, usual_values, values
 
 EVERYTHING = values(
-    3,
     images={"cilia": "example.com:5000/cilia", "etcd": "etcd@sha256:00", "pullSecrets": ["registry"]},
     ipam={"mode": "kubernetes", "ipv6": "fd00:244::/48/64"},
     serviceNetworks=["10.96.0.0/16", "fd00:96::/112"],
@@ -44,17 +43,13 @@ EVERYTHING = values(
         "kubernetes": {"settings": {"exports": True, "retaint": True}},
     },
 )
-VARIANTS = {"one node": values(1), "usual": values(), "everything": EVERYTHING, "cleanup": values(cleanup=True)}
+VARIANTS = {"usual": usual_values(), "separate": values(), "everything": EVERYTHING, "cleanup": values(cleanup=True)}
 VARIANTS["single process"] = EVERYTHING | {"singleProcess": {"enabled": True}}
-VARIANTS["automatic"] = values(0)
-VARIANTS["automatic, separate"] = EVERYTHING | {"controlPlane": [], "singleProcess": {"enabled": False}}
-VARIANTS["automatic cleanup"] = values(0, cleanup=True)
 PROGRAMS = {
     **{f"{name}/{name}": f"services.{name}.__main__" for name in (*ELECTED, "hubble", "agent")},
-    "dns/dns": "services.dns.__main__",
+    "proxy/dns": "services.dns.__main__",
     "proxy/proxy": "services.proxy.__main__",
-    "nats/issuer": "services.kubernetes.enrolment.__main__",
-    "agent/enrolment": "services.kubernetes.enrolment.applicant",
+    "server/manager": "services.kubernetes.manager.__main__",
     "cleanup/teardown": "services.agent.programs.teardown",
 }
 AGENTS = ["BPF", "DAC_OVERRIDE", "NET_ADMIN", "NET_BIND_SERVICE", "NET_RAW", "PERFMON", "SYS_ADMIN"]
@@ -105,7 +100,7 @@ def test_dns_helm_values_reach_the_agent(apiserver: ApiServer, given: Json | Non
     objects = render(apiserver, values(dns=given))
     agent = next(each for name, _, each in containers(objects) if name == "agent/agent")
     assert load(Config, (), environment(agent, "a.example", "192.0.2.1")).dns == expected
-    assert ("DaemonSet/cilia-dns" in objects) != expected.start_process
+    assert ("proxy/dns" in [name for name, _, _ in containers(objects)]) != expected.start_process
 
 
 def test_host_firewall_helm_values_reach_the_agent_and_the_policy_component(apiserver: ApiServer) -> None:
@@ -126,7 +121,7 @@ def test_egress_gateway_helm_value_reaches_the_agent_and_the_loadbalancer(apiser
 
 
 def test_agent_with_a_host_firewall_learns_the_kubelets_api_server(apiserver: ApiServer) -> None:
-    objects = render(apiserver, values(hostFirewall={"enabled": True}, apiServers=[], controlPlane=[]))
+    objects = render(apiserver, values(hostFirewall={"enabled": True}, apiServers=[]))
     pod = objects["DaemonSet/cilia-agent"]["spec"]["template"]["spec"]
     agent = pod["containers"][0]
     for listed in (pod["initContainers"], pod["volumes"], agent["volumeMounts"]):
@@ -166,14 +161,13 @@ def test_helm_chart_configures_hubble_export_filters_and_volume_mount(
 
 
 def test_helm_chart_components_start_without_pod_network_or_services(apiserver: ApiServer) -> None:
-    """Components start without Services, DNS or pod addresses, and each knows all servers."""
-    objects = render(apiserver, values(3, apiServers=["https://192.0.2.8:6443", "https://192.0.2.9:6443"]))
+    """Components start without Services, DNS or pod addresses, and find the servers in a file."""
+    objects = render(apiserver, values(apiServers=["https://192.0.2.8:6443", "https://192.0.2.9:6443"]))
     assert not [name for name in objects if name.startswith("Service/")]
     assert all(pod["hostNetwork"] for _, pod, _ in containers(objects))
     found = environment(next(each for name, _, each in containers(objects) if name == "kubernetes/kubernetes"), "", "")
     assert found["CILIA_API_SERVERS"] == "https://192.0.2.8:6443,https://192.0.2.9:6443"
-    assert found["CILIA_NATS_URLS"] == "nats://192.0.2.1:4222,nats://192.0.2.2:4222,nats://192.0.2.3:4222"
-    assert found["CILIA_ETCD_ENDPOINTS"] == "192.0.2.1:4379,192.0.2.2:4379,192.0.2.3:4379"
+    assert found["CILIA_NATS_SERVERS_FILE"] == found["CILIA_ETCD_SERVERS_FILE"] == "/servers/servers.json"
 
 
 @pytest.mark.parametrize("given", VARIANTS.values(), ids=VARIANTS)
@@ -210,39 +204,39 @@ def test_helm_chart_containers_have_only_expected_privileges(apiserver: ApiServe
         "agent/bpffs": ["all"],
         "agent/cni": ["DAC_OVERRIDE"],
         "agent/agent": AGENTS,
-        "agent/enrolment": [],
-        "dns/dns": ["BPF", "NET_ADMIN", "NET_BIND_SERVICE", "NET_RAW", "SYS_ADMIN"],
-        "etcd/directory": ["CHOWN"],
+        "proxy/dns": ["BPF", "NET_ADMIN", "NET_BIND_SERVICE", "NET_RAW", "SYS_ADMIN"],
+        "server/directory": ["CHOWN"],
         "proxy/proxy": ["BPF", "KILL", "NET_ADMIN", "NET_RAW", "SETGID", "SETUID", "SYS_ADMIN", "SYS_PTRACE"],
     }
 
 
 def test_worker_nodes_get_no_private_key_or_api_server_token(apiserver: ApiServer) -> None:
-    objects = render(apiserver, values())
+    objects = render(apiserver, values(nodeSelector={"keys": "here"}))
     for name, pod, _ in containers(objects):
         if name.startswith("agent/"):
-            (projected,) = (each["projected"]["sources"] for each in pod["volumes"] if "hostPath" not in each)
-            token, trust = projected
+            volumes = {each["name"]: each for each in pod["volumes"] if "hostPath" not in each}
+            assert volumes.keys() == {"enrolment", "servers"}
+            token, trust = volumes["enrolment"]["projected"]["sources"]
             assert (token["serviceAccountToken"]["audience"], trust) == (
                 "cilia-issuer",
                 {"secret": {"name": "cilia-trust"}},
             )
-        elif name in ("dns/dns", "proxy/proxy"):
-            state = f"/var/lib/cilia/{name.partition('/')[0]}"
-            assert [each["hostPath"]["path"] for each in pod["volumes"]] == [state, "/sys/fs/bpf"]
+        elif name.startswith("proxy/"):
+            paths = [each["hostPath"]["path"] for each in pod["volumes"]]
+            assert paths == ["/var/lib/cilia/proxy", "/sys/fs/bpf", "/var/lib/cilia/dns"]
         else:
-            terms = pod["affinity"]["nodeAffinity"]["requiredDuringSchedulingIgnoredDuringExecution"]
-            assert {term["matchFields"][0]["values"][0] for term in terms["nodeSelectorTerms"]} <= {"node1", "node2"}
+            assert pod["nodeSelector"]["keys"] == "here"
         assert pod.get("automountServiceAccountToken", True) == name.startswith("kubernetes/")
     assert "cilia-agent" not in json.dumps([each.get("subjects") for each in objects.values()])
 
 
 def test_each_control_plane_component_has_two_replicas_and_disruption_budget(apiserver: ApiServer) -> None:
-    assert "Deployment/cilia-mesh" not in render(apiserver, values(3))
-    objects = render(apiserver, values(3, services={"mesh": {"enabled": True}}))
+    assert "Deployment/cilia-mesh" not in render(apiserver, values())
+    objects = render(apiserver, values(services={"mesh": {"enabled": True}}))
     for name in ELECTED:
         deployment, budget = (objects[f"{kind}/cilia-{name}"]["spec"] for kind in ("Deployment", "PodDisruptionBudget"))
-        assert (deployment["replicas"], deployment["strategy"]["rollingUpdate"]["maxUnavailable"]) == (2, 1)
+        replicas = objects[f"Deployment/cilia-{name}"]["metadata"]["annotations"]["cilia.io/max-replicas"]
+        assert (replicas, deployment["strategy"]["rollingUpdate"]["maxUnavailable"]) == ("2", 1)
         assert (budget["maxUnavailable"], budget["selector"]) == (1, deployment["selector"])
     ports = [port["containerPort"] for _, _, each in containers(objects) for port in each.get("ports", ())]
     assert len(ports) == len(set(ports))
@@ -251,9 +245,7 @@ def test_each_control_plane_component_has_two_replicas_and_disruption_budget(api
 @pytest.mark.parametrize(
     ("given", "said"),
     [
-        (values(nodeSelector={"a": "b"}), "nodeSelector cannot be combined with controlPlane"),
         (values(apiServers=["192.0.2.1:6443"]), "/apiServers/0"),
-        (values(controlPlane=[{"name": "a", "address": "a.example"}]), "/controlPlane/0/address"),
         (values(ipam={"ipv4": "10.0.0.0/8"}), "/ipam/ipv4"),
         (values(ipam={"ipv4": ""}), "both empty"),
         (values(dns={"denial": "drop"}), "/dns/denial"),
@@ -267,29 +259,17 @@ def test_invalid_helm_values_are_rejected_with_reason(apiserver: ApiServer, give
         render(apiserver, given)
 
 
-def test_helm_upgrade_rejects_etcd_member_change_until_current_members_are_recorded(apiserver: ApiServer) -> None:
-    helm(apiserver, values(1), "install", "cilia")
-    helm(apiserver, values(2), "upgrade", "cilia")
-    with pytest.raises(CommandFailed, match=r"cannot change etcd's members from node1=https://192\.0\.2\.1:4380 to"):
-        helm(apiserver, values(3), "upgrade", "cilia")
-    apiserver.helm("uninstall", "cilia", "--namespace=cilia-system")
-
-
-def test_helm_upgrade_must_keep_cluster_name_and_etcd_member_majority(apiserver: ApiServer) -> None:
-    nodes = values(5)["controlPlane"]
-    helm(apiserver, values(3), "install", "cilia")
-    members = "\n".join(f"https://{node['address']}:4380" for node in nodes[:3])
-    record = ("cilia-etcd-members", "--namespace=cilia-system")
-    apiserver.kubectl("create", "secret", "generic", *record, f"--from-literal=members={members}")
-    helm(apiserver, values(controlPlane=nodes[1:4]), "upgrade", "cilia")
-    for refused in (nodes[2:], nodes[1:2]):  # node4 has not joined, so it does not count.
-        with pytest.raises(CommandFailed, match="a majority of the current members must stay"):
-            helm(apiserver, values(controlPlane=refused), "upgrade", "cilia")
-    helm(apiserver, values(3), "upgrade", "cilia")
-    with pytest.raises(CommandFailed, match="cluster: cannot rename the cluster from local to east"):
-        helm(apiserver, values(3, cluster="east"), "upgrade", "cilia")
-    apiserver.helm("uninstall", "cilia", "--namespace=cilia-system")
-    apiserver.kubectl("delete", "secret", *record)
+@pytest.mark.parametrize("folder", ["cni", "kernel/cni"], ids=["image of 0.4", "this image"])
+def test_init_container_installs_the_cni_plugin_of_the_image(apiserver: ApiServer, tmp_path: Path, folder: str) -> None:
+    for directory in (tmp_path / "cilia" / folder, tmp_path / "bin"):
+        directory.mkdir(parents=True)
+    for file in ("cilia/__init__.py", f"cilia/{folder}/cilia-cni.c", "bin/loopback"):
+        (tmp_path / file).touch()
+    (tmp_path / "cilia" / folder / "cilia-cni").write_text("plugin")
+    command = next(each["command"] for name, _, each in containers(render(apiserver, values())) if name == "agent/cni")
+    here = (word.replace("/opt/cni", str(tmp_path)) for word in command)
+    apiserver.run("env", f"PYTHONPATH={tmp_path}", *here)
+    assert (tmp_path / "bin/cilia-cni").read_text() == "plugin"
 
 
 def test_helm_chart_version_equals_package_version() -> None:

@@ -1,4 +1,4 @@
-"""NATS, etcd and the issuers on three nodes, as the chart starts them, with real tokens."""
+"""NATS, etcd and the managers on three nodes, as the chart starts them, with real tokens."""
 
 import asyncio
 import socket
@@ -16,50 +16,34 @@ from cilia.contracts.ids import NodeName
 from cilia.contracts.keys import Keys
 from cilia.runtime.errors import Unavailable
 from cilia.runtime.net.identify import identify
+from cilia.runtime.pki.applicant import Applicant
 from cilia.store.kvstore import EtcdConfig, connect_kvstore
 from cilia.store.kvstore.errors import NotAuthorised
 from laboratory.kubernetes.apiserver import ApiServer
-from laboratory.programs.servers import free_port
 from laboratory.wait import block_until, wait_until
-from services.kubernetes.enrolment import applicant
-from tests.kubernetes.installation.chart import containers, render, values
-from tests.kubernetes.installation.pods import Host
+from tests.kubernetes.installation.pods import PORTS, Host, Installation
 from tests.kubernetes.installation.tokens import add_node, token_of
 
-PORTS = {
-    name: free_port() for name in ("nats", "natsRoutes", "natsMonitor", "issuer", "etcd", "etcdPeers", "etcdMetrics")
-}
-ADDRESSES = ("127.0.0.1", "127.0.0.2", "127.0.0.3")
-"""Connections come from the first, and etcd wants that address in its peers' certificates."""
+pytestmark = pytest.mark.timeout(600)
 
 
 @pytest.fixture(scope="module")
-def hosts(apiserver: ApiServer, tmp_path_factory: pytest.TempPathFactory) -> Iterator[list[Host]]:
-    root = tmp_path_factory.mktemp("hosts")
-    hosts = [Host(f"node{number}", each, root / each, apiserver) for number, each in enumerate(ADDRESSES)]
-    nodes = [{"name": host.name, "address": host.address} for host in hosts]
-    given = values(controlPlane=nodes, apiServers=[apiserver.url], ports=PORTS, issuer={"port": free_port()})
-    objects = render(apiserver, given)
-    apiserver.apply(*objects.values())
-    specs = {name: container for name, _, container in containers(objects)}
-    kubeconfig = str(apiserver.kubeconfig_for(NAMESPACE, "cilia-issuer"))
+def installation(apiserver: ApiServer, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Installation]:
     with ExitStack() as stack:
-        for host in hosts:
-            stack.enter_context(host.processes)
-            host.run(specs["nats/issuer"], CILIA_API_KUBECONFIG=kubeconfig, CILIA_DIRECTORY=str(host.root / "pki"))
-            host.mount_config(objects["ConfigMap/cilia-nats"], "etc/nats")
-            host.run(specs["nats/nats"])
-        for host in hosts:
-            host.mount_secret("cilia-etcd", "tls")
-            host.mount_secret("cilia-peers", "peers")
-            host.mount_secret("cilia-trust", "proof")
-            (host.root / "etcd/data").mkdir(0o700, parents=True)
-            assert host.run(specs["etcd/prepare"]).wait() == 0
-            host.run(specs["etcd/etcd"])
-        for host in hosts:
-            for port in ("issuer", "nats", "natsRoutes"):
-                block_until(lambda: listens(host.address, PORTS[port]))  # noqa: B023
-        yield hosts
+        yield Installation(apiserver, tmp_path_factory.mktemp("hosts"), stack)
+
+
+@pytest.fixture(scope="module")
+def hosts(installation: Installation) -> list[Host]:
+    hosts = [installation.add_node(number) for number in (1, 2, 3)]
+    for host in hosts:
+        installation.start(host, installation.schedule(host))
+    block_until(lambda: len(installation.servers().etcd) == len(hosts), seconds=300)
+    for host in hosts:
+        host.mount_secret("cilia-trust", "proof")
+        for port in ("issuer", "nats", "natsRoutes"):
+            block_until(lambda: listens(host.address, PORTS[port]))  # noqa: B023
+    return hosts
 
 
 def listens(address: str, port: int) -> bool:
@@ -69,10 +53,8 @@ def listens(address: str, port: int) -> bool:
 
 def enrol(host: Host, token: str, directory: Path) -> Path:
     (host.root / "proof/token").write_text(token)
-    issuer = f"{host.address}:{PORTS['issuer']}"
-    applicant.request_certificate(
-        applicant.Config(issuers=(issuer,), proof=host.root / "proof", directory=directory), issuer
-    )
+    applicant = Applicant(host.root / "proof", directory)
+    applicant.save(applicant.fetch(f"{host.address}:{PORTS['issuer']}"))
     return directory
 
 
@@ -117,18 +99,18 @@ def test_certificate_issuer_accepts_only_tokens_of_live_agent_pods(
 
 
 def test_agent_certificate_is_rejected_as_nats_or_etcd_peer(hosts: list[Host], tmp_path: Path) -> None:
-    def shake_hands(credentials: Path, port: int) -> None:
-        context = ssl.create_default_context(cafile=hosts[0].root / "peers/ca.crt")
-        context.load_cert_chain(credentials / "tls.crt", credentials / "tls.key")
+    def shake_hands(prefix: str, port: int) -> None:
+        context = ssl.create_default_context(cafile=hosts[0].root / "pki/etcd/peers-ca.crt")
+        context.load_cert_chain(f"{prefix}tls.crt", f"{prefix}tls.key")
         context.maximum_version = ssl.TLSVersion.TLSv1_2  # in which a refusal is part of the handshake
-        with socket.create_connection((ADDRESSES[0], port), 30) as plain:
-            context.wrap_socket(plain, server_hostname=ADDRESSES[0]).close()
+        with socket.create_connection((hosts[0].address, port), 30) as plain:
+            context.wrap_socket(plain, server_hostname=hosts[0].address).close()
 
     agent = join(hosts[0], "intruder", tmp_path / "agent")
     for port in (PORTS["natsRoutes"], PORTS["etcdPeers"]):
-        shake_hands(hosts[1].root / "peers", port)
+        shake_hands(f"{hosts[1].root}/pki/etcd/peers-", port)
         with pytest.raises(ssl.SSLError, match="ALERT"):
-            shake_hands(agent, port)
+            shake_hands(f"{agent}/", port)
 
 
 async def test_nats_etcd_and_certificate_issuing_survive_loss_of_one_of_three_nodes(
@@ -136,7 +118,7 @@ async def test_nats_etcd_and_certificate_issuing_survive_loss_of_one_of_three_no
 ) -> None:
     """The failing node is first in every server list. This test must be last in the module."""
     policy, keys = hosts[0].mount_secret("cilia-policy", "policy"), Keys("local")
-    etcd = EtcdConfig(endpoints=tuple(f"{address}:{PORTS['etcd']}" for address in ADDRESSES), tls=policy)
+    etcd = EtcdConfig(endpoints=tuple(f"{host.address}:{PORTS['etcd']}" for host in hosts), tls=policy)
     heard: list[bytes] = []
 
     async def note(message: Msg) -> None:

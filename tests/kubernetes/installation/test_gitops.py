@@ -6,7 +6,7 @@ from pathlib import Path
 
 from cilia.contracts.installation import SECRET_LABELS
 from laboratory.kubernetes.apiserver import ApiServer
-from tests.kubernetes.installation.chart import values
+from tests.kubernetes.installation.chart import usual_values
 from tools.tree import ROOT
 
 _, APPLY, HAND_OVER = re.findall(r"```sh\n(.*?)```", (ROOT / "docs/guides/gitops.md").read_text(), re.DOTALL)
@@ -14,7 +14,7 @@ NAMESPACE = "--namespace=cilia-system"
 
 
 def run_page(apiserver: ApiServer, directory: Path, script: str, **more: object) -> None:
-    (directory / "values.yaml").write_text(json.dumps(values(0, **more)))
+    (directory / "values.yaml").write_text(json.dumps(usual_values(**more)))
     apiserver.run("env", f"--chdir={directory}", "sh", "-ec", script.replace("deploy/", f"{ROOT}/deploy/"))
 
 

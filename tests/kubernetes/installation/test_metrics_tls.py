@@ -16,16 +16,16 @@ from laboratory.errors import CommandFailed
 from laboratory.kubernetes.apiserver import ApiServer
 from laboratory.programs.servers import free_port
 from laboratory.wait import wait_until
-from tests.kubernetes.installation.chart import Json, containers, environment, render, values
+from tests.kubernetes.installation.chart import Json, containers, environment, render, usual_values, values
 from tests.unit.runtime.diagnostics.test_metrics_tls import serving, settings_for
 
 CLIENT = {"cert": {"secret": {"name": "scraper", "key": "tls.crt"}}, "keySecret": {"name": "scraper", "key": "tls.key"}}
 MUTUAL = {"enabled": True, "mtls": {"enabled": True, "name": "scrapers"}}
 
 
-@pytest.mark.parametrize(("nodes", "is_single"), [(0, True), (0, False), (3, False)])
-def test_each_container_with_metrics_mounts_the_tls_files(apiserver: ApiServer, nodes: int, is_single: bool) -> None:
-    objects = render(apiserver, values(nodes, prometheus={"tls": MUTUAL}, singleProcess={"enabled": is_single}))
+@pytest.mark.parametrize("is_single", [True, False])
+def test_each_container_with_metrics_mounts_the_tls_files(apiserver: ApiServer, is_single: bool) -> None:
+    objects = render(apiserver, values(prometheus={"tls": MUTUAL}, singleProcess={"enabled": is_single}))
     found = [each for each in containers(objects) if "'metrics'" in str(each[2].get("ports"))]
     assert len(found) >= 3
     for name, pod, container in found:
@@ -48,14 +48,14 @@ def test_each_container_with_metrics_mounts_the_tls_files(apiserver: ApiServer, 
 )
 def test_chart_refuses_tls_for_metrics_that_cannot_work(apiserver: ApiServer, given: Json, said: str) -> None:
     with pytest.raises(CommandFailed, match=said):
-        render(apiserver, values(0, prometheus=given))
+        render(apiserver, usual_values(prometheus=given))
 
 
 async def test_prometheus_scrapes_the_generated_certificate_only_with_its_own(
     apiserver: ApiServer, tmp_path: Path
 ) -> None:
     given = {"tls": MUTUAL, "serviceMonitor": {"enabled": True, "tlsConfig": CLIENT}}
-    objects = render(apiserver, values(0, prometheus=given))
+    objects = render(apiserver, usual_values(prometheus=given))
     (endpoint,) = objects["ServiceMonitor/cilia"]["spec"]["endpoints"]
     trusted = endpoint["tlsConfig"]["ca"]["secret"]
     data = {name: b64decode(text) for name, text in objects[f"Secret/{trusted['name']}"]["data"].items()}

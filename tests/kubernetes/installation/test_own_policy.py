@@ -1,4 +1,4 @@
-"""The policy cilia-control-plane passes between the kubernetes component and Helm without a gap."""
+"""The policy cilia-control-plane follows the Helm values without a gap."""
 
 from cilia.cli.commands.kubernetes.programs import NAMESPACE
 from cilia.runtime.configuration.config import load
@@ -10,7 +10,7 @@ from services.kubernetes.api.writer import Writer
 from services.kubernetes.config import Config
 from services.kubernetes.definitions.own_policy import NAME, POLICIES, sync_policy
 from services.kubernetes.definitions.resources import DEFINITIONS
-from tests.kubernetes.installation.chart import POLICY_KIND, Json, containers, environment, helm, render, values
+from tests.kubernetes.installation.chart import Json, containers, environment, helm, values
 
 HERE = f"--namespace={NAMESPACE}"
 
@@ -32,7 +32,8 @@ async def test_policy_survives_upgrades_and_rollbacks_until_it_is_turned_off(api
     apiserver.kubectl("wait", "--for=condition=Established", "crd", "--all")
     await wait_until(lambda: POLICIES.kind in apiserver.kubectl("api-resources"))
     (first,) = await sync(apiserver)
-    assert first["spec"] == render(apiserver, values(), POLICY_KIND)[f"{POLICIES.kind}/{NAME}"]["spec"]
+    denied = first["spec"]["egressDeny"][0]["toPorts"][0]["ports"]
+    assert [each["port"] for each in denied] == ["4222", "4223", "4225", "4379", "4380"]
     role = apiserver.get("clusterrole/cilia-kubernetes")
     assert [each["uid"] for each in first["metadata"]["ownerReferences"]] == [role["metadata"]["uid"]]
 
@@ -41,9 +42,8 @@ async def test_policy_survives_upgrades_and_rollbacks_until_it_is_turned_off(api
         assert (found["metadata"]["uid"], port in str(found["spec"])) == (first["metadata"]["uid"], True)
 
     helm(apiserver, values(ports={"nats": 5222}), "upgrade", "cilia")
-    assert f"kind: {POLICIES.kind}" in apiserver.helm("get", "manifest", "cilia", HERE)
     await check("5222")
-    helm(apiserver, values(0, singleProcess={"enabled": False}), "upgrade", "cilia")
+    helm(apiserver, values(), "upgrade", "cilia")
     await check("4222")
     for revision, port in (("2", "5222"), ("1", "4222")):
         apiserver.helm("rollback", "cilia", revision, HERE)

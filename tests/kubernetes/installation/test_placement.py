@@ -1,4 +1,4 @@
-"""Automatic placement, and the values that place, label and monitor the chart's pods."""
+"""The values that place, label and monitor the chart's pods."""
 
 import json
 
@@ -6,7 +6,7 @@ import pytest
 
 from laboratory.errors import CommandFailed
 from laboratory.kubernetes.apiserver import ApiServer
-from tests.kubernetes.installation.chart import POLICY_KIND, Json, containers, render, values
+from tests.kubernetes.installation.chart import Json, containers, render, usual_values, values
 
 DIGEST = "sha256:" + "a" * 64
 CONTROL = ("server", "control-plane")
@@ -23,8 +23,8 @@ def templates(objects: dict[str, Json]) -> dict[str, Json]:
 
 
 def test_default_chart_has_eleven_pods_on_three_nodes_under_every_tool(apiserver: ApiServer) -> None:
-    objects = render(apiserver, values(0))
-    assert objects == render(apiserver, values(0), POLICY_KIND, "--is-upgrade")
+    objects = render(apiserver, usual_values())
+    assert objects == render(apiserver, usual_values(), "--is-upgrade")
     assert {each["metadata"]["labels"]["app.kubernetes.io/name"] for each in objects.values()} == {"cilia"}
     pods = {
         name: 3 if each["kind"] == "DaemonSet" else int(each["metadata"]["annotations"]["cilia.io/max-replicas"])
@@ -35,8 +35,8 @@ def test_default_chart_has_eleven_pods_on_three_nodes_under_every_tool(apiserver
 
 
 def test_top_level_placement_values_apply_to_the_control_plane_only(apiserver: ApiServer) -> None:
-    given = values(
-        0, nodeSelector={"pool": ""}, affinity={"nodeAffinity": REQUIRED}, tolerations=[{"operator": "Exists"}]
+    given = usual_values(
+        nodeSelector={"pool": ""}, affinity={"nodeAffinity": REQUIRED}, tolerations=[{"operator": "Exists"}]
     )
     for name, template in templates(render(apiserver, given)).items():
         pod = template["spec"]
@@ -54,7 +54,8 @@ def test_agent_placement_values_apply_to_node_pods_but_not_to_the_cleanup(apiser
         "tolerations": [{"key": "a", "operator": "Exists"}],
     }
     given = values(agent=agent, bgp={"enabled": True})
-    found = templates(render(apiserver, given) | render(apiserver, given | {"cleanup": True}))
+    variants = ({}, {"envoy": {"enabled": False}}, {"cleanup": True})
+    found = {name: each for more in variants for name, each in templates(render(apiserver, given | more)).items()}
     for key, value in agent.items():
         assert {name for name in found if found[name]["spec"].get(key) == value} == {"agent", "bgp", "dns", "proxy"}
 
@@ -62,20 +63,17 @@ def test_agent_placement_values_apply_to_node_pods_but_not_to_the_cleanup(apiser
 @pytest.mark.parametrize(
     ("given", "expected"),
     [
-        (values(0), ["proxy/dns"]),
-        (values(0, envoy={"enabled": False}), ["dns/dns"]),
-        (values(0, dns={"proxy": {"enabled": False}}), []),
-        (values(), ["dns/dns"]),
+        (usual_values(), ["proxy/dns"]),
+        (usual_values(envoy={"enabled": False}), ["dns/dns"]),
+        (usual_values(dns={"proxy": {"enabled": False}}), []),
     ],
 )
-def test_dns_proxy_shares_the_envoy_pod_in_automatic_placement(
-    apiserver: ApiServer, given: Json, expected: list[str]
-) -> None:
+def test_dns_proxy_shares_the_envoy_pod(apiserver: ApiServer, given: Json, expected: list[str]) -> None:
     assert [name for name, _, _ in containers(render(apiserver, given)) if name.endswith("/dns")] == expected
 
 
-@pytest.mark.parametrize("nodes", [0, 3])
-def test_labels_volumes_digests_and_strategy_reach_their_pods(apiserver: ApiServer, nodes: int) -> None:
+@pytest.mark.parametrize("is_single", [True, False])
+def test_labels_volumes_digests_and_strategy_reach_their_pods(apiserver: ApiServer, is_single: bool) -> None:
     def extras(name: str) -> Json:
         return {
             "podLabels": {"team": name},
@@ -87,7 +85,11 @@ def test_labels_volumes_digests_and_strategy_reach_their_pods(apiserver: ApiServ
     manual = {"updateStrategy": {"type": "OnDelete"}}
     images = {"digests": dict.fromkeys(("cilia", "etcd", "nats"), DIGEST)}
     given = values(
-        nodes, agent=extras("agent") | manual, envoy=extras("proxy") | manual, images=images, **extras("all")
+        singleProcess={"enabled": is_single},
+        agent=extras("agent") | manual,
+        envoy=extras("proxy") | manual,
+        images=images,
+        **extras("all"),
     )
     objects = render(apiserver, given)
     whole = json.dumps({"apiVersion": "v1", "kind": "List", "items": list(objects.values())})
@@ -98,13 +100,18 @@ def test_labels_volumes_digests_and_strategy_reach_their_pods(apiserver: ApiServ
         assert expected["podLabels"].items() < template["metadata"]["labels"].items()
         assert expected["podAnnotations"].items() <= template["metadata"]["annotations"].items()
         is_mounted = expected["extraVolumeMounts"][0] in template["spec"]["containers"][0]["volumeMounts"]
-        assert is_mounted == (name not in ("dns", "etcd", "nats", "server"))
+        assert is_mounted == (name != "server")
         assert (manual.items() < workloads(objects)[name]["spec"].items()) == (name in ("agent", "proxy"))
 
 
-@pytest.mark.parametrize("nodes", [0, 3])
-def test_service_monitor_scrapes_every_pod_with_a_metrics_port(apiserver: ApiServer, nodes: int) -> None:
-    objects = render(apiserver, values(nodes, prometheus={"serviceMonitor": {"enabled": True, "interval": "1m"}}))
+@pytest.mark.parametrize("is_single", [True, False])
+def test_service_monitor_scrapes_every_pod_with_a_metrics_port(apiserver: ApiServer, is_single: bool) -> None:
+    objects = render(
+        apiserver,
+        values(
+            singleProcess={"enabled": is_single}, prometheus={"serviceMonitor": {"enabled": True, "interval": "1m"}}
+        ),
+    )
     monitor = objects["ServiceMonitor/cilia"]["spec"]
     assert monitor["endpoints"] == [{"port": "metrics", "honorLabels": True, "interval": "1m"}]
     serving = {name.split("/")[0] for name, _, each in containers(objects) if "'metrics'" in str(each.get("ports"))}
@@ -127,4 +134,4 @@ def test_service_monitor_scrapes_every_pod_with_a_metrics_port(apiserver: ApiSer
 )
 def test_invalid_pod_values_are_rejected_by_name(apiserver: ApiServer, given: Json, said: str) -> None:
     with pytest.raises(CommandFailed, match=said):
-        render(apiserver, values(0, **given))
+        render(apiserver, usual_values(**given))

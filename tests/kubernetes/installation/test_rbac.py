@@ -14,17 +14,19 @@ from laboratory.kubernetes.apiserver import ApiServer
 from laboratory.kubernetes.gateway_api import definition
 from laboratory.programs.services import Harness
 from laboratory.wait import wait_until
-from services.kubernetes.api import resources
 from services.kubernetes.api.client import Request, connect_api
 from services.kubernetes.api.config import ApiConfig
+from services.kubernetes.definitions import own_policy
 from services.kubernetes.definitions.resources import DEFINITIONS
 from tests.fakes.clock import end
-from tests.kubernetes.installation.chart import POLICY_KIND, Json, render, values
+from tests.kubernetes.installation.chart import Json, render, values
 from tests.kubernetes.installation.check_run import CheckRun
 from tests.kubernetes.installation.checks import CHECKS, EXPORTED, OWNERS
 from tests.services.conftest import servers, stage  # noqa: F401
 
 WITH_EXPORTS = values(services={"kubernetes": {"settings": {"exports": True}}}, unmanagedPods={"restart": True})
+CHECKED_ELSEWHERE = ("cilia-ignored-objects", "cilia-manager", "cilia-saved")
+"""The roles that test_migration.py, test_manager.py and test_saved_state.py check."""
 GRACE_SECONDS = 1.0
 """Time after a refusal in which a check would get on if it didn't need the verb."""
 UNTIMED_SECONDS = 20.0
@@ -69,7 +71,7 @@ def roles_of(objects: dict[str, Json], account: str) -> list[tuple[Json, Json]]:
         (each, objects[f"{each['roleRef']['kind']}/{each['roleRef']['name']}"])
         for each in objects.values()
         if any(subject["name"] == f"cilia-{account}" for subject in each.get("subjects", ()))
-        and each["roleRef"]["name"] != "cilia-ignored-objects"  # test_migration.py checks this role
+        and each["roleRef"]["name"] not in CHECKED_ELSEWHERE
     ]
 
 
@@ -169,14 +171,13 @@ async def test_helm_chart_service_account_passes_all_rbac_checks(
 
 
 @pytest.mark.usefixtures("objects")
-async def test_network_policy_in_helm_chart_is_valid_and_fully_enforced(apiserver: ApiServer, stage: Harness) -> None:  # noqa: F811
-    kind = resources.IMPORTED["CiliumClusterwideNetworkPolicy"]
-    policy = render(apiserver, values(), POLICY_KIND)[f"{kind.kind}/cilia-control-plane"]
+async def test_control_plane_policy_is_valid_and_fully_enforced(apiserver: ApiServer, stage: Harness) -> None:  # noqa: F811
+    kind, name = own_policy.POLICIES, own_policy.NAME
     async with open_trial(apiserver, stage, "cilia-kubernetes", as_process=False) as trial:
-        await trial.watch(*OWNERS)
-        await trial.create(kind, "own", policy)
-        found = await trial.until(kind, "own", lambda found: len(found.get("status", {}).get("conditions", ())) == 2)
-    assert (found["spec"], found["status"]["conditions"][0]["status"]) == (policy["spec"], "True")
+        trial.stack.push_async_callback(trial.delete, kind, name)
+        await trial.watch(*OWNERS, helm_release="a/b", protected_ports="4222,4379")
+        found = await trial.until(kind, name, lambda found: len(found.get("status", {}).get("conditions", ())) == 2)
+    assert found["status"]["conditions"][0]["status"] == "True"
     assert "PartlyEnforced" not in json.dumps(found["status"])
 
 

@@ -12,11 +12,11 @@ from services.kubernetes.api.client import connect_api
 from services.kubernetes.api.config import ApiConfig
 from services.kubernetes.archive.__main__ import Config
 from services.kubernetes.saved.secrets import MAX_PARTS, SecretCopy
-from tests.kubernetes.installation.chart import containers, environment, render, values
+from tests.kubernetes.installation.chart import containers, environment, render, usual_values
 
 
 async def test_issuers_account_can_save_more_than_one_secret_holds(apiserver: ApiServer) -> None:
-    objects = render(apiserver, values(0))
+    objects = render(apiserver, usual_values())
     assert len(objects["Role/cilia-saved"]["rules"][0]["resourceNames"]) == 1 + 2 * MAX_PARTS
     items = [each for each in objects.values() if each["kind"] in ("ServiceAccount", "Role", "RoleBinding")]
     apiserver.kubectl("create", "--filename=-", text=json.dumps({"apiVersion": "v1", "kind": "List", "items": items}))
@@ -36,9 +36,9 @@ async def test_issuers_account_can_save_more_than_one_secret_holds(apiserver: Ap
 
 
 def test_only_the_history_pod_mounts_the_volume_and_it_opens_no_port(apiserver: ApiServer) -> None:
-    assert "Deployment/cilia-history" not in render(apiserver, values(0))
+    assert "Deployment/cilia-history" not in render(apiserver, usual_values())
     given = {"enabled": True, "settings": {"history.hours": 5, "web.listen": "127.0.0.1:80"}}
-    objects = render(apiserver, values(0, history={"claim": "disk"}, services={"hubble": given}))
+    objects = render(apiserver, usual_values(history={"claim": "disk"}, services={"hubble": given}))
     apiserver.kubectl(
         "create", "--dry-run=server", "--filename=-", text=json.dumps(objects["Deployment/cilia-history"])
     )

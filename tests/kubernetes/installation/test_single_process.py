@@ -23,8 +23,8 @@ OVERRIDES = values(
 
 @pytest.mark.parametrize(
     "given",
-    [values(), EVERYTHING, OVERRIDES, EVERYTHING | {"controlPlane": []}],
-    ids=["usual", "everything", "overrides", "automatic"],
+    [values(), EVERYTHING, OVERRIDES],
+    ids=["usual", "everything", "overrides"],
 )
 def test_single_process_mode_has_same_settings_as_separate_deployments(apiserver, given):
     separate, single = (render(apiserver, given | {"singleProcess": {"enabled": each}}) for each in (False, True))

@@ -6,11 +6,8 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from typing import Final
 
-import msgspec
-
 from cilia.cli.localcluster.encryption import require_wireguard, wireguard_environment
 from cilia.contracts.encryption import Phase
-from cilia.contracts.servers import SERVERS_CONFIG_MAP, SERVERS_FILE, Servers
 from laboratory.kubernetes.kubeadm import KubeadmCluster
 from laboratory.kubernetes.node import Node
 from tests.kubernetes.images import build_store, load_images
@@ -120,10 +117,6 @@ class Site(Installation):
             for each in pod["status"].get(field, ())
             if each["restartCount"]
         }
-
-    def servers(self) -> Servers:
-        """Return the list of servers that the manager has published."""
-        return msgspec.json.decode(self.get("configmap", SERVERS_CONFIG_MAP)["data"][SERVERS_FILE], type=Servers)
 
     def wait_for_members(self, count: int) -> list[Node]:
         """Wait until etcd has this many voters, all on existing nodes, and return those nodes."""

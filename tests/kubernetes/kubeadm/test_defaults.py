@@ -8,6 +8,8 @@ from pathlib import Path
 import pytest
 
 from laboratory.kubernetes.node import Node
+from laboratory.wait import block_until
+from tests.kubernetes.kubeadm.application import Application
 from tests.kubernetes.kubeadm.site import Site
 
 pytestmark = pytest.mark.timeout(2400)
@@ -48,6 +50,32 @@ def test_three_nodes_run_at_most_twelve_pods(site: Site) -> None:
     site.report(f"{len(pods)} pods")
     report_memory(site)
     assert len(pods) <= 12
+    site.offer_for_reuse()
+
+
+def test_probes_notice_forbidden_packets_and_outages(site: Site) -> None:
+    """The other scenarios rely on these probes finding nothing."""
+    site.prepare(workers=2)
+    application, node = Application(site.cluster, "node1"), site.cluster.node("node3")
+
+    def wait_for(fault: str) -> None:
+        block_until(lambda: any(fault in each for each in application.faults))
+
+    try:
+        application.probe(node.name)
+        block_until(lambda: application.probes[0].counts["delivered datagrams"] > 10)
+        assert not application.faults
+        site.cluster.cilia("policy", "mode", "default")
+        wait_for("forbidden packet from web")
+        application.kubectl("delete", "ciliumnetworkpolicy", "web")
+        wait_for("forbidden packet from stranger")
+        site.cluster.cut_off(node)
+        wait_for("failed request")
+        wait_for("broken connection")
+    finally:
+        site.cluster.reconnect(node)
+        application.stop_probes()
+    assert application.counts["delivered datagrams"] < application.counts["allowed datagrams"]
     site.offer_for_reuse()
 
 

@@ -1,57 +1,28 @@
-"""An installation with ``controlPlane``, and its move to automatic placement."""
-
-from pathlib import Path
+"""The upgrade of an installation that release 0.4 has pinned to nodes."""
 
 import pytest
 
-from laboratory.wait import block_until
-from tests.kubernetes.kubeadm.application import Application
+from laboratory.programs.former_tree import former_tree
+from tests.cluster.upgrade.releases import PREVIOUS
+from tests.kubernetes.images import VERSION, image_options, load_images
 from tests.kubernetes.kubeadm.site import Site, poll
 
 pytestmark = pytest.mark.timeout(2400)
 
 
-@pytest.fixture(autouse=True)
-def pinned(site: Site) -> None:
-    site.prepare("--control-plane=node1,node2,node3", workers=2)
-
-
-def test_probes_notice_forbidden_packets_and_outages(site: Site) -> None:
-    """The other scenarios rely on these probes finding nothing."""
-    application, node = Application(site.cluster, "node1"), site.cluster.node("node3")
-
-    def wait_for(fault: str) -> None:
-        block_until(lambda: any(fault in each for each in application.faults))
-
-    try:
-        application.probe(node.name)
-        block_until(lambda: application.probes[0].counts["delivered datagrams"] > 10)
-        assert not application.faults
-        site.cluster.cilia("policy", "mode", "default")
-        wait_for("forbidden packet from web")
-        application.kubectl("delete", "ciliumnetworkpolicy", "web")
-        wait_for("forbidden packet from stranger")
-        site.cluster.cut_off(node)
-        wait_for("failed request")
-        wait_for("broken connection")
-    finally:
-        site.cluster.reconnect(node)
-        application.stop_probes()
-    assert application.counts["delivered datagrams"] < application.counts["allowed datagrams"]
-    site.offer_for_reuse()
-
-
-def test_move_to_automatic_placement_and_back_loses_no_data_and_no_packet(site: Site, tmp_path: Path) -> None:
-    with site.traffic() as application:
-        for node in site.cluster.workers:
-            application.probe(node.name)
-        site.cluster.cilia("upgrade", "--control-plane=auto", "--wait")
-        site.wait_for_members(3)
-        poll(lambda: not site.pods("etcd") + site.pods("nats") + site.pods("dns"))
-        application.check_history()
-        application.probe("node1")
-        site.cluster.cilia("backup", "--file", str(tmp_path / "backup"))
-        site.cluster.cilia("restore", str(tmp_path / "backup"), "--yes", "--control-plane=node2")
+def test_pinned_installation_is_refused_and_then_moved_and_upgraded_without_loss(site: Site) -> None:
+    site.create(workers=2)
+    with former_tree(PREVIOUS) as release:
+        load_images(site.cluster, "previous", release)
+        site.cilia_of(release, "install", "--wait", "--control-plane=node1,node2,node3", *image_options("previous"))
+        site.settle()
+        with site.traffic() as application:
+            for node in site.cluster.workers:
+                application.probe(node.name)
+            assert "cilia upgrade --control-plane auto" in site.cluster.attempt("cilia", "upgrade").stderr
+            site.cilia_of(release, "upgrade", "--control-plane=auto")
+            site.wait_for_members(3)
+            poll(lambda: not site.pods("etcd") + site.pods("nats") + site.pods("dns"))
+            site.cluster.cilia("upgrade", "--wait", *image_options(VERSION))
     application.check_history()
     assert application.counts["delivered datagrams"] == application.counts["allowed datagrams"]
-    assert not site.pods("server")

@@ -43,3 +43,9 @@ class Shop:
         with steady_requests(self.client, self.address, SERVICE_PORT) as answers:
             yield
         assert None not in answers, f"{answers.count(None)} of {len(answers)} requests were lost"
+
+    def check_new_pod(self, name: str) -> None:
+        """Check that changes take effect, and that a new pod gets its network."""
+        self.check_changes()
+        (late,) = self.namespace.start(pod(name, "node2"))
+        block_until(lambda: reaches(self.client, late))

@@ -15,19 +15,20 @@ from tests.kubernetes.scenarios.shop import Shop
 from tests.kubernetes.scenarios.traffic import connects
 
 pytestmark = pytest.mark.timeout(900)
-GUARDED = {"node1": (4222, 4223, 4225, 4379, 4380), "node2": (4222, 4223, 4225)}
+SERVER_PORTS, ETCD_PORTS = (4222, 4223, 4225), (4379, 4380)
 AGENTS_METRICS = 9962
 OUTAGE_SECONDS = 120
 
 
 def test_pod_cannot_reach_nats_or_etcd_even_if_its_policy_allows_it(namespace: Namespace, world: Machine) -> None:
+    voters = {node.name for node in Installation(namespace.cluster).voters()}
     everything = {"endpointSelector": {}, "egress": [{"toEntities": ["all"]}]}
     namespace.apply(manifest("CiliumNetworkPolicy", "everything", everything))
     for client in namespace.start(pod("one", "node1"), pod("two", "node2")):
         for node in namespace.cluster.nodes:
             address = node.underlay.ipv4
             block_until(lambda: connects(client, address, AGENTS_METRICS))  # noqa: B023
-            for port in GUARDED[node.name]:
+            for port in SERVER_PORTS + (ETCD_PORTS if node.name in voters else ()):
                 block_until(lambda: connects(world, address, port))  # noqa: B023
                 assert not connects(client, address, port), f"{client.name} -> {address}:{port}"
 

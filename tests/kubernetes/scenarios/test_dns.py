@@ -103,11 +103,11 @@ def test_fqdn_rules_work_while_agent_pod_is_replaced(
     def looks_up_until_replaced() -> bool:
         assert [look_up(client, "tcp", by_tcp=by_tcp) for by_tcp in (False, True)] == [dns.rcode.NOERROR] * 2
         agents = installation.kubectl("get", "pods", "-l", "app.kubernetes.io/component=agent")
-        return old not in agents and agents.count("2/2") == len(cluster.nodes)
+        return old not in agents and agents.count("1/1") == len(cluster.nodes)
 
     block_until(looks_up_until_replaced, seconds=SECONDS)
     with installation.frozen("agent", "node1"):
-        installation.kubectl("delete", "pod", pod_on_node1("dns"))
+        installation.kubectl("delete", "pod", pod_on_node1("proxy"))
         assert look_up(client, "udp", by_tcp=False) == dns.rcode.NOERROR
         block_until(lambda: connects(client, DNS, 53), seconds=60)
         assert look_up(client, "tcp", by_tcp=True) == dns.rcode.NOERROR

@@ -77,8 +77,8 @@ def test_cluster_survives_restarts_of_its_agents_and_servers_under_default_deny(
     with shop.undisturbed():
         cluster.control_plane.apiserver.kill()
         cluster.control_plane.start()
-        deleted = installation.kubectl("delete", "pods", "-l", f"{COMPONENT} in (agent,etcd,nats)")
-        assert len(deleted.splitlines()) == 5  # only node1 runs etcd
+        deleted = installation.kubectl("delete", "pods", "-l", f"{COMPONENT} in (agent,server)")
+        assert len(deleted.splitlines()) == 2 * len(cluster.nodes)
         assert open_paths(cluster) == ([], [])
         installation.settle()
     (later,) = shop.namespace.start(pod("later", "node1", app="client"))

@@ -22,7 +22,7 @@ from tests.kubernetes.scenarios.manifests import PORT, admit, manifest, of_app, 
 from tests.kubernetes.scenarios.namespace import SECONDS
 from tests.kubernetes.scenarios.test_dns import DNS_RULE, coredns  # noqa: F401
 
-pytestmark = pytest.mark.timeout(1500)
+pytestmark = pytest.mark.timeout(3000)  # each rebuild waits three minutes for the lost member
 
 IMAGE = "localhost/nginx-curl:1"
 WORLD_PORT = 8005
@@ -65,10 +65,12 @@ def history_in(installation: Installation) -> int:
 
 
 def empty_etcd(installation: Installation, restarted: tuple[str, ...]) -> None:
-    (member,) = installation.pods("etcd")
-    installation.cluster.node(member["spec"]["nodeName"]).run("rm", "-r", "/var/lib/cilia-etcd/data")
-    selector = f"{COMPONENT} in ({','.join(('etcd', *restarted))})"
-    installation.kubectl("delete", "pods", "-l", selector, "--grace-period=1")
+    """Lose the data of the only voter, so that the manager rebuilds etcd."""
+    (voter,) = installation.voters()
+    voter.run("rm", "-r", "/var/lib/cilia-etcd/data/member")
+    installation.signal("KILL", "etcd", voter.name)
+    if restarted:
+        installation.kubectl("delete", "pods", "-l", f"{COMPONENT} in ({','.join(restarted)})", "--grace-period=1")
 
 
 @pytest.fixture(autouse=True)

@@ -1,28 +1,22 @@
-"""Upgrade, removal and reinstallation; then upgrades from earlier releases, and back."""
+"""Upgrade, removal and reinstallation; then upgrades from release 0.4, and back."""
 
 from pathlib import Path
 
 import pytest
 
-from cilia.cli.commands.kubernetes.objects import CONTROL_PLANE
 from laboratory.kubernetes.cluster import KubernetesCluster
 from laboratory.programs.former_tree import former_tree
-from laboratory.wait import block_until
-from tests.cluster.upgrade.releases import REVISIONS
-from tests.kubernetes.images import LIBRARY, VERSION, load_images
+from tests.cluster.upgrade.releases import PREVIOUS
+from tests.kubernetes.images import LIBRARY, VERSION, image_options, load_images
 from tests.kubernetes.scenarios.installation import NAMESPACE, TAINT, Installation
 from tests.kubernetes.scenarios.manifests import manifest, pod
 from tests.kubernetes.scenarios.namespace import Namespace
 from tests.kubernetes.scenarios.shop import Shop
-from tests.kubernetes.scenarios.traffic import is_kept_from, reaches
+from tests.kubernetes.scenarios.traffic import is_kept_from
 from tools.tree import ROOT
 
 pytestmark = pytest.mark.timeout(1800)
-IMAGES = {"cilia": "cilia", "etcd": "cilia-etcd", "nats": "cilia-nats"}
-
-
-def image_options(tag: str) -> list[str]:
-    return [f"--set=images.{part}={name}:{tag}" for part, name in IMAGES.items()]
+CONTROL_PLANE = "node-role.kubernetes.io/control-plane"
 
 
 def test_rolling_upgrade_updates_one_node_at_a_time_without_failed_requests(
@@ -89,18 +83,11 @@ def test_installation_guide_commands_produce_working_pod_network(cluster: Kubern
         cluster.cilia("uninstall", "--yes")
 
 
-def check_new_pod(installation: Installation, shop: Shop, name: str) -> None:
-    installation.settle()
-    shop.check_changes()
-    (late,) = shop.namespace.start(pod(name, "node2"))
-    block_until(lambda: reaches(shop.client, late))
-
-
-def test_the_latest_release_is_upgraded_and_rolled_back_without_losing_a_request(
+def test_the_previous_release_is_upgraded_and_rolled_back_without_losing_a_request(
     cluster: KubernetesCluster, namespace: Namespace, tmp_path: Path
 ) -> None:
     installation = Installation(cluster)
-    with former_tree(REVISIONS[max(REVISIONS)]) as release:
+    with former_tree(PREVIOUS) as release:
         load_images(cluster, "previous", release)
         try:
             installation.install(*image_options("previous"), tree=release)
@@ -109,44 +96,13 @@ def test_the_latest_release_is_upgraded_and_rolled_back_without_losing_a_request
             with shop.undisturbed():
                 cluster.cilia("upgrade", "--wait")  # The new chart must run the old images too.
                 cluster.cilia("upgrade", "--wait", *image_options(VERSION))
-                check_new_pod(installation, shop, "upgraded")
+                installation.settle()
+                shop.check_new_pod("upgraded")
                 cluster.cilia("restore", str(tmp_path / "backup"), "--yes")
-                check_new_pod(installation, shop, "restored")
+                installation.settle()
+                shop.check_new_pod("restored")
                 installation.cilia_of(release, "upgrade", "--wait", *image_options("previous"))
-                check_new_pod(installation, shop, "rolled-back")
+                installation.settle()
+                shop.check_new_pod("rolled-back")
         finally:
             cluster.cilia("uninstall", "--yes")
-
-
-def test_the_release_with_etcd_3_4_is_upgraded_and_rolled_back_without_losing_a_request(
-    installation: Installation, namespace: Namespace, tmp_path: Path
-) -> None:
-    """The release's own command, chart and images create the Secrets, etcd's data and the maps."""
-    cluster = installation.cluster
-
-    def nodes_with_health_endpoint() -> int:
-        return sum("lxc0@" in node.run("ip", "-br", "link") for node in cluster.nodes)
-
-    def etcd_version() -> str:
-        return installation.kubectl("exec", "daemonset/cilia-etcd", "--", "etcd", "--version").split()[2]
-
-    with former_tree(REVISIONS[2]) as release:
-        load_images(cluster, "release", release)
-        installation.install(*image_options("release"), tree=release)
-        shop = Shop(namespace)
-        assert nodes_with_health_endpoint() == 0, "the release has none, so other code is running"
-        assert etcd_version().startswith("3.4.")
-        cluster.cilia("backup", "--file", str(tmp_path / "backup"))
-        with shop.undisturbed():
-            cluster.cilia("upgrade", "--wait")  # The new chart must run the old images too.
-            cluster.cilia("upgrade", "--wait", *image_options(VERSION))
-            check_new_pod(installation, shop, "upgraded")
-            block_until(lambda: nodes_with_health_endpoint() == len(cluster.nodes))
-            cluster.cilia("restore", str(tmp_path / "backup"), "--yes")
-            check_new_pod(installation, shop, "restored")
-            # etcd 3.4 cannot open data that 3.5 has written, so the manual keeps that image.
-            old_images = "--set=images.cilia=cilia:release,images.nats=cilia-nats:release"
-            installation.cilia_of(release, "upgrade", "--wait", old_images)
-            assert etcd_version().startswith("3.5.")
-            check_new_pod(installation, shop, "rolled-back")
-            assert nodes_with_health_endpoint() == 0

@@ -19,7 +19,7 @@ def test_switching_control_plane_to_one_process_and_back_disturbs_no_traffic(
         return {each["metadata"]["name"] for each in installation.get("deployments")["items"]}
 
     try:
-        assert switch("true") == {"cilia-control-plane"}
+        assert switch("true") == {"cilia-control-plane", "cilia-server"}
         shop.check_changes()
         with first_line_of(installation.cluster, "cilia", "--cluster", "k8s", "ui", "--port", "0") as link:
             assert link.partition("#token=")[2]

@@ -6,20 +6,23 @@ import asyncio
 import os
 import signal
 from collections.abc import AsyncIterator
-from contextlib import asynccontextmanager
+from contextlib import asynccontextmanager, suppress
 from dataclasses import dataclass
 from pathlib import Path
 
 from cilia.bus import BusConfig, connect_bus
 from cilia.runtime.errors import Unavailable
 from cilia.runtime.net.identify import identify
+from cilia.runtime.pki.applicant import Applicant
 from cilia.runtime.pki.directory import NATS_CONFIG
+from cilia.runtime.process.lifecycle import supervise
 from laboratory.programs.servers import Server, free_port, start_nats
 from laboratory.wait import wait_until
+from services.kubernetes.api.client import connect_api
 from services.kubernetes.api.config import ApiConfig
-from services.kubernetes.enrolment import applicant
-from services.kubernetes.enrolment.__main__ import run
 from services.kubernetes.enrolment.config import Config
+from services.kubernetes.enrolment.issuer import Issuer
+from services.kubernetes.enrolment.requests import EnrolmentServer
 from tests.fakes.clock import end
 
 NAMESPACE = "cilia-system"
@@ -39,9 +42,9 @@ class RunningIssuer:
         (node / "token").parent.mkdir(exist_ok=True)
         (node / "token").write_text(token)
         (node / "ca.crt").write_bytes((self.config.directory / "nats" / "ca.crt").read_bytes())
-        settings = applicant.Config(issuers=(self.config.listen,), proof=node, directory=node / "tls")
-        await asyncio.to_thread(applicant.request_certificate, settings, self.config.listen)
-        return settings.directory
+        applicant = Applicant(node, node / "tls")
+        applicant.save(await asyncio.to_thread(applicant.fetch, self.config.listen))
+        return applicant.directory
 
     async def lets_in(self, credentials: Path) -> bool:
         """Tell whether the bus takes credentials; it is told to read its users first."""
@@ -54,24 +57,36 @@ class RunningIssuer:
             return False
 
 
-def settings(kubeconfig: Path, directory: Path) -> Config:
-    """Return the settings of an issuer whose etcd is away."""
+def settings(directory: Path) -> Config:
     return Config(
         namespace=NAMESPACE,
         hosts=("127.0.0.1",),
         listen=f"127.0.0.1:{free_port()}",
         nats_urls="nats://127.0.0.1:4222",
-        etcd_endpoints=(f"127.0.0.1:{free_port()}",),
+        cluster="local",
         directory=directory,
-        refresh_seconds=0.3,
-        api=ApiConfig(kubeconfig=str(kubeconfig)),
     )
+
+
+async def run_issuer(kubeconfig: Path, config: Config) -> None:
+    """Run the manager's loops that belong to the issuer, with a short interval of renewal."""
+
+    async def renew() -> None:
+        while True:
+            with suppress(Unavailable):
+                await issuer.refresh_credentials(config)
+            await asyncio.sleep(0.3)
+
+    async with connect_api(ApiConfig(kubeconfig=str(kubeconfig))) as client:
+        issuer = Issuer(client, config)
+        loops = {"nodes": issuer.nodes.run, "renewal": renew, "nats users": issuer.sync_nats_users}
+        await supervise({**loops, "requests": EnrolmentServer(client, config, issuer).serve}, stop=asyncio.Event())
 
 
 @asynccontextmanager
 async def running_issuer(kubeconfig: Path, directory: Path) -> AsyncIterator[RunningIssuer]:
-    config = settings(kubeconfig, directory)
-    running, users = asyncio.create_task(run(config)), directory / "nats" / NATS_CONFIG
+    config = settings(directory)
+    running, users = asyncio.create_task(run_issuer(kubeconfig, config)), directory / "nats" / NATS_CONFIG
     try:
         await wait_until(lambda: running.done() or users.exists())
         assert not running.done(), running.exception()

@@ -18,17 +18,18 @@ from cilia.bus import BusConfig
 from cilia.contracts.ids import NodeName
 from cilia.contracts.servers import Servers
 from cilia.flows.relay.live import in_background
+from cilia.runtime.concurrency.notify import Broadcast
 from cilia.runtime.errors import Unavailable
 from cilia.runtime.files.disk import replace_file
 from cilia.runtime.net.identify import identify
 from cilia.runtime.net.readiness import readable
+from cilia.runtime.pki.applicant import Applicant
 from cilia.runtime.process.lifecycle import supervise
 from laboratory.kubernetes.fake_api.objects import node
 from laboratory.kubernetes.fake_api.server import Call, FakeApiServer
 from laboratory.wait import wait_until
 from services.agent.base.config import Config as AgentConfig
 from services.agent.features.enrolment import EnrolmentSubsystem
-from services.kubernetes.enrolment import applicant
 from services.kubernetes.enrolment.requests import NODE_NAME
 from tests.fakes.clock import end
 from tests.services.kubernetes.issuers import NAMESPACE, RunningIssuer, running_issuer
@@ -77,15 +78,15 @@ async def test_new_node_gets_nats_credentials_despite_one_dead_certificate_issue
     with pytest.raises(Unavailable, match=r"there is no Node new\.example"):
         await issuer.enrol(tmp_path / "new", "new.example")
     issuers = ("127.0.0.1:1", issuer.config.listen)
-    config = applicant.Config(issuers=issuers, proof=tmp_path / "new", directory=tmp_path / "new/tls")
-    applying = asyncio.create_task(applicant.keep_certificate_renewed(config))
+    applicant = Applicant(tmp_path / "new", tmp_path / "new/tls")
+    applying = asyncio.create_task(applicant.keep_renewed(lambda: issuers, Broadcast()))
     try:
         api.apply(node("new.example"))
-        await wait_until((config.directory / "tls.key").exists)
+        await wait_until((applicant.directory / "tls.key").exists)
     finally:
         await end(applying)
-    assert str(identify(config.directory)) == "agent.new-example"
-    await wait_until(lambda: issuer.lets_in(config.directory))
+    assert str(identify(applicant.directory)) == "agent.new-example"
+    await wait_until(lambda: issuer.lets_in(applicant.directory))
 
 
 async def test_agent_turns_to_a_new_issuer_without_waiting_for_a_hung_one(
@@ -198,16 +199,6 @@ async def test_observer_secret_has_read_only_credentials(
     credentials = unpack(api, "cilia-observer", tmp_path / "observer")
     assert str(identify(credentials)) == "observer.kubectl"
     await wait_until(lambda: issuer.lets_in(credentials))
-
-
-async def test_issuer_works_under_a_role_without_the_observer_secret(api: FakeApiServer, tmp_path: Path) -> None:
-    async def forbid(call: Call, request: web.BaseRequest) -> web.StreamResponse | None:
-        return web.json_response({"code": 403}, status=403) if request.path.endswith("/cilia-observer") else None
-
-    api.faults.append(forbid)
-    async with running_issuer(api.kubeconfig, tmp_path / "issuer") as running:
-        assert "admin.kubectl" in running.users
-        assert "observer.kubectl" not in running.users
 
 
 async def test_upgrade_gives_secret_encryption_key_only_to_policy_and_mesh_components(

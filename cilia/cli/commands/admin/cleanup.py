@@ -56,7 +56,7 @@ def clean_host(arguments: argparse.Namespace) -> int:
         )
         if not sys.stdin.isatty() or input("Remove everything that the agent created? ") != "yes":
             raise NotConfirmed
-    removal = (sys.executable, "-m", _TEARDOWN_MODULE, "--config", str(arguments.config))
+    removal = (sys.executable, "-P", "-m", _TEARDOWN_MODULE, "--config", str(arguments.config))
     cluster = ("--cluster", arguments.cluster) if arguments.cluster else ()
     return subprocess.run((*removal, *cluster), stdin=subprocess.DEVNULL, check=False).returncode
 

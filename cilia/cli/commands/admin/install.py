@@ -2,23 +2,20 @@
 
 import argparse
 import json
+from typing import Any, Final
 
 from cilia.cli.commands.arguments import Parsers, leaf_command
 from cilia.cli.commands.kubernetes.choice import cluster_named
-from cilia.cli.commands.kubernetes.members import read_control_plane
-from cilia.cli.commands.kubernetes.objects import Items, Node, require_ipv4
+from cilia.cli.commands.kubernetes.objects import EndpointSlice, Items, Node, ServiceCidr, ports_on_nodes
 from cilia.cli.commands.kubernetes.ownership import own_values
-from cilia.cli.commands.kubernetes.placement import automatic_values, pinned_values
-from cilia.cli.commands.kubernetes.programs import programs_for
-from cilia.cli.commands.kubernetes.release import (
-    add_options,
-    find_service_networks,
-    preview_release,
-    roll_out,
-    value_options,
-)
+from cilia.cli.commands.kubernetes.placement import choose_nodes, require_ipv4, restrict_affinity
+from cilia.cli.commands.kubernetes.programs import ProgramFailed, Programs, programs_for
+from cilia.cli.commands.kubernetes.release import add_options, roll_out
 from cilia.cli.commands.output import inform
-from cilia.runtime.errors import BadInput, Failure
+from cilia.runtime.errors import Failure
+
+EXEMPT_API_PORT: Final = 6443
+"""The chart always exempts this port from node-to-node encryption."""
 
 
 class AlreadyInstalled(Failure):
@@ -39,10 +36,7 @@ def add_parser(commands: Parsers) -> None:
         "--control-plane",
         default="",
         metavar="NODE,...",
-        help=(
-            "pin Cilia's control plane and its private keys to these nodes (default: auto, "
-            "which lets Kubernetes place it, so that any node can be replaced)"
-        ),
+        help="the nodes that may run Cilia's control plane and hold its private keys (default: auto, for all nodes)",
     )
     add_options(parser)
 
@@ -53,23 +47,40 @@ def install(arguments: argparse.Namespace) -> None:
     if own_values(programs) is not None:
         raise AlreadyInstalled(programs.namespace)
     named = ",".join(filter(None, arguments.control_plane.split(",")))
-    chosen = read_control_plane(programs, named) if named else []
-    if not chosen and (options := value_options(arguments)):
-        chosen = preview_release(programs, {}, *options)[0].get("controlPlane") or []
-        if chosen and named:
-            raise BadInput(f"--control-plane {named}", "the given Helm values set controlPlane; remove it")
+    nodes = programs.get(Items[Node], "nodes").items
+    chosen = choose_nodes(nodes, named) if named else []
     if not chosen:
-        require_ipv4(programs.get(Items[Node], "nodes").items)
+        require_ipv4(nodes)
     elif len(chosen) == 1:
         inform(
-            f"the control plane is not redundant: each component gets one replica, on {chosen[0]['name']}; "
+            f"the control plane is not redundant: each component gets one replica, on {chosen[0].metadata.name}; "
             "use --control-plane to add nodes"
         )
     if arguments.dry_run == "none":
         metadata = {"name": programs.namespace, "labels": {"pod-security.kubernetes.io/enforce": "privileged"}}
         namespace = json.dumps({"apiVersion": "v1", "kind": "Namespace", "metadata": metadata})
         programs.kubectl("apply", "--server-side", "--field-manager=cilia", "--filename=-", text=namespace)
-    values = {"serviceNetworks": find_service_networks(programs)}
-    roll_out(
-        programs, pinned_values(programs, values, chosen) if chosen else automatic_values(programs, values), arguments
-    )
+    values: dict[str, Any] = {"serviceNetworks": _find_service_networks(programs)}
+    if chosen:
+        values["affinity"] = restrict_affinity({}, chosen)
+    # A node without a key must reach an API server on another node, whose port the chart lacks.
+    if ports := ports_on_nodes(_find_api_servers(programs), nodes) - {EXEMPT_API_PORT}:
+        values["encryption"] = {"exemptPorts": sorted(ports)}
+    roll_out(programs, values, arguments)
+
+
+def _find_api_servers(programs: Programs) -> tuple[EndpointSlice, ...]:
+    selector = "--selector=kubernetes.io/service-name=kubernetes"
+    return programs.get(Items[EndpointSlice], "endpointslices", "--namespace=default", selector).items
+
+
+def _find_service_networks(programs: Programs) -> list[str]:
+    """Return the ClusterIP networks, or an empty list if Kubernetes has no ServiceCIDR resource."""
+    try:
+        return sorted(
+            {cidr for each in programs.get(Items[ServiceCidr], "servicecidrs").items for cidr in each.spec.cidrs}
+        )
+    except ProgramFailed as error:
+        if "doesn't have a resource type" in error.words:
+            return []
+        raise

@@ -1,6 +1,6 @@
 """``cilia restore``: recreates etcd's data directory from a backup, while etcd is stopped.
 
-On Kubernetes the command restores and restarts all etcd members
+On Kubernetes the command starts a new etcd from the backup
 (:mod:`cilia.cli.commands.kubernetes.restore`). Cilia's components can keep running. They detect the
 restore, and treat later etcd revisions as unrelated to earlier ones
 (:mod:`cilia.store.kvstore.history`).
@@ -22,11 +22,10 @@ from cilia.cli.commands.admin.protections import ProtectionState, describe_neede
 from cilia.cli.commands.arguments import Parsers, add_dry_run, add_seconds, leaf_command
 from cilia.cli.commands.kubernetes.backup import download_snapshot
 from cilia.cli.commands.kubernetes.choice import cluster_named, is_kubernetes
-from cilia.cli.commands.kubernetes.members import read_control_plane
+from cilia.cli.commands.kubernetes.placement import refuse_pinned
 from cilia.cli.commands.kubernetes.programs import Deadline, Programs, programs_for
 from cilia.cli.commands.kubernetes.restore import restore_snapshot
-from cilia.cli.commands.kubernetes.restore_automatic import restore_in_server
-from cilia.cli.commands.kubernetes.workloads import find_workloads, is_automatic
+from cilia.cli.commands.kubernetes.workloads import find_workloads
 from cilia.cli.commands.output import hint_if_slow, inform, warn
 from cilia.runtime.errors import BadInput, Failure
 from cilia.store.kvstore.snapshot import BadSnapshot, check_snapshot, check_snapshot_format, read_checksum
@@ -74,9 +73,6 @@ def add_parser(commands: Parsers) -> None:
             "this member at http://localhost:2380)"
         ),
     )
-    parser.add_argument(
-        "--control-plane", metavar="NODE,...", help="on Kubernetes: pin the control plane to these nodes"
-    )
     add_dry_run(parser)
     parser.add_argument(
         "--compare-with",
@@ -96,11 +92,9 @@ def restore(arguments: argparse.Namespace) -> None:
         _check_file(arguments.file)
         _print_risks(arguments, lambda: read_state(arguments.compare_with))
     elif arguments.data_dir:
-        for option, value in (("--control-plane", arguments.control_plane), ("--timeout", arguments.timeout)):
-            if value is not None:
-                raise BadInput(
-                    f"{option} {value}", "this option is only for Kubernetes, and cannot be combined with --data-dir"
-                )
+        if arguments.timeout is not None:
+            reason = "this option is only for Kubernetes, and cannot be combined with --data-dir"
+            raise BadInput(f"--timeout {arguments.timeout}", reason)
         _restore_directory(arguments)
     elif is_kubernetes(arguments):
         _restore_installation(arguments)
@@ -147,29 +141,18 @@ def _download_state(programs: Programs) -> ProtectionState:
 def _restore_installation(arguments: argparse.Namespace) -> None:
     for option, value, default in (("--name", arguments.name, "default"), ("--peers", arguments.peers, "")):
         if value != default:
-            raise BadInput(
-                f"{option} {value}", "this option needs --data-dir; on Kubernetes, --control-plane selects the members"
-            )
+            raise BadInput(f"{option} {value}", "this option needs --data-dir")
     _check_file(arguments.file)
     programs = programs_for(cluster_named(arguments))
-    nodes = None if arguments.control_plane is None else read_control_plane(programs, arguments.control_plane)
-    has_servers = is_automatic(find_workloads(programs))
-    if nodes == [] and not has_servers:
-        reason = "a restore keeps a pinned control plane pinned; afterwards, run 'cilia upgrade --control-plane auto'"
-        raise BadInput(f"--control-plane {arguments.control_plane}", reason)
+    refuse_pinned(find_workloads(programs))
     _print_risks(arguments, lambda: _download_state(programs))
     inform("Changes since the backup will be lost, except changes to Kubernetes objects, which are imported again.")
     if arguments.dry_run != "none":
         return
     if not arguments.yes and (not sys.stdin.isatty() or input("Restore etcd? ") != "yes"):
         raise BadInput("nothing was restored", "answer 'yes', or pass --yes")
-    deadline = Deadline(arguments.timeout or TIMEOUT_SECONDS)
-    if has_servers and not nodes:
-        restore_in_server(programs, arguments.file, deadline)
-        inform("restored etcd from the backup")
-    else:
-        restore_snapshot(programs, arguments.file, nodes=nodes, deadline=deadline)
-        inform("restored etcd from the backup; each member keeps its previous data under a new name")
+    restore_snapshot(programs, arguments.file, Deadline(arguments.timeout or TIMEOUT_SECONDS))
+    inform("restored etcd from the backup")
 
 
 def _restore_directory(arguments: argparse.Namespace) -> None:

@@ -15,7 +15,7 @@ from cilia.cli.commands.kubernetes.choice import KUBERNETES, cluster_named, is_o
 from cilia.cli.commands.session import open_session
 from cilia.cli.localcluster.discovery import cluster_names
 from cilia.client.session import Session
-from cilia.contracts.builds import Build, BuildGroup, group_by_build
+from cilia.contracts.builds import BuildGroup, group_by_build
 from cilia.contracts.messages import Empty
 from cilia.contracts.principals import OPTIONAL, SERVICES
 from cilia.contracts.replicas import REPLICA_STATUS, ReplicaStatus
@@ -82,10 +82,4 @@ async def request_builds(session: Session) -> RunningBuilds:
     replicas = dict(await asyncio.gather(*(request(str(name)) for name in (*SERVICES, *OPTIONAL))))
     groups = {name: group_by_build({each.replica: each.build for each in found}) for name, found in replicas.items()}
     groups["agent"] = next((each.agents for each in replicas["ipam"] if each.agents), ())
-    if not groups["agent"]:  # an older ipam lists the nodes, but not their builds
-        try:
-            nodes = await session.agents(RESPONSE_SECONDS)
-            groups["agent"] = group_by_build(dict.fromkeys(nodes, Build()))
-        except Unavailable as error:
-            problems.append(f"the versions of the agents are unknown: {error}")
     return RunningBuilds({name: found for name, found in sorted(groups.items()) if found}, tuple(sorted(problems)))

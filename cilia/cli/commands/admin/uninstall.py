@@ -88,7 +88,7 @@ def _clean_nodes(programs: Programs, values: Values, arguments: argparse.Namespa
     """Run the cleanup pods. Return False if ``--force`` has skipped a node."""
     _stop_gateways(programs, values, arguments)
     put_release(programs, {**values, "cleanup": True})
-    programs.kubectl("delete", DNS_DAEMONSET, "--ignore-not-found")  # an interrupted move has kept it
+    programs.kubectl("delete", DNS_DAEMONSET, "--ignore-not-found")  # an interrupted move of 0.4 keeps it
     inform("waiting for the nodes to be cleaned up")
     try:
         programs.kubectl("rollout", "status", "daemonset/cilia-cleanup", f"--timeout={max(1, arguments.timeout):.0f}s")

@@ -5,22 +5,20 @@ from collections.abc import Sequence
 
 from cilia.cli.commands.arguments import Parsers, leaf_command
 from cilia.cli.commands.kubernetes.choice import cluster_named
-from cilia.cli.commands.kubernetes.members import read_control_plane, require_quorum
+from cilia.cli.commands.kubernetes.objects import Items, Node
 from cilia.cli.commands.kubernetes.ownership import own_values
-from cilia.cli.commands.kubernetes.placement import CannotPin, automatic_values, require_movable, restricted_values
+from cilia.cli.commands.kubernetes.placement import StillPinned, choose_nodes, refuse_pinned, restrict_affinity
 from cilia.cli.commands.kubernetes.programs import programs_for
 from cilia.cli.commands.kubernetes.release import (
     NotInstalled,
     Values,
     add_options,
-    keep_during_move,
-    preview_release,
+    preview_values,
     roll_out,
     value_options,
 )
-from cilia.cli.commands.kubernetes.workloads import Workload, find_workloads, is_automatic
-from cilia.cli.commands.output import inform
-from cilia.runtime.errors import BadInput, Failure
+from cilia.cli.commands.kubernetes.workloads import Workload, find_workloads
+from cilia.runtime.errors import Failure
 
 
 def add_parser(nouns: Parsers) -> None:
@@ -30,8 +28,8 @@ def add_parser(nouns: Parsers) -> None:
     parser.add_argument(
         "--control-plane",
         metavar="NODE,...",
-        help="complete list of the nodes that may run Cilia's control plane, or 'auto' for automatic placement on "
-        "any node; a pinned control plane must keep a majority of its nodes (default: unchanged)",
+        help="complete list of the nodes that may run Cilia's control plane, or 'auto' for all nodes "
+        "(default: unchanged)",
     )
     add_options(parser)
 
@@ -42,30 +40,16 @@ def upgrade(arguments: argparse.Namespace) -> None:
     old = own_values(programs)
     if old is None:
         raise NotInstalled(programs.namespace)
-    values = {**old, "cleanup": False}
     # The stored values may be those of a failed upgrade, so the workloads have the last word.
     workloads = find_workloads(programs)
+    refuse_pinned(workloads)
+    values = {**old, "cleanup": False}
+    if values.pop("controlPlane", None) and all(each.component != "server" for each in workloads):
+        raise StillPinned
     if arguments.control_plane is not None:
-        nodes = read_control_plane(programs, arguments.control_plane)
-        values |= restricted_values(values, nodes) if is_automatic(workloads) else {"controlPlane": nodes}
-    new, objects = preview_release(programs, values, *value_options(arguments))
-    _require_same_name(workloads, old, new)
-    before, after = None if is_automatic(workloads) else old.get("controlPlane"), new.get("controlPlane")
-    if after and arguments.control_plane and not values["controlPlane"]:
-        raise BadInput(
-            f"--control-plane {arguments.control_plane}", "the given Helm values set controlPlane; remove it"
-        )
-    if after and not before and all(each.component != "etcd" for each in workloads):
-        raise CannotPin(after)
-    if before and not after:
-        require_movable(programs, before, objects)
-        values = dict(automatic_values(programs, values))
-        inform("moving to automatic placement; if this is interrupted, continue with 'cilia upgrade --wait'")
-        if arguments.dry_run == "none":
-            keep_during_move(programs, objects)
-        arguments.wait = True  # until an agent is replaced, it knows only the pinned nodes
-    elif before and after and arguments.control_plane:
-        require_quorum(programs, before, after)
+        nodes = choose_nodes(programs.get(Items[Node], "nodes").items, arguments.control_plane)
+        values["affinity"] = restrict_affinity(values.get("affinity") or {}, nodes)
+    _require_same_name(workloads, old, preview_values(programs, values, *value_options(arguments)))
     roll_out(programs, values, arguments)
 
 

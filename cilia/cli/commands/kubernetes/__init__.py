@@ -3,7 +3,7 @@
 =================  ================================================================
 choice             decides whether a command targets a Kubernetes installation
 programs           runs kubectl and helm, and reports their errors
-objects            derives installation settings from Kubernetes objects; no I/O
+objects            the fields of Kubernetes objects that the commands read; no I/O
 pods               finds the pods of a component
 workloads          finds the Deployments and DaemonSets, and their progress
 servers            reads the manager's list of servers
@@ -11,13 +11,11 @@ diagnosis          explains why pods are not ready
 rollout            waits for the workloads
 release            options and installation of the Helm release
 ownership          refuses an installation that another tool manages
-members            checks a change of the pinned nodes
-placement          checks a change of placement, and adapts the values
+placement          chooses the control plane's nodes; refuses a pinned installation
 access             reads the admin's credentials, and follows the servers
 authority          replaces the certificate authorities
 backup             downloads a snapshot of etcd
-restore            restores a snapshot on pinned nodes
-restore_automatic  restores a snapshot in a server pod
+restore            restores a snapshot in a server pod
 web                forwards a port to hubble's web page
 =================  ================================================================
 """

@@ -14,14 +14,14 @@ from typing import Final
 import msgspec
 
 from cilia.cli.commands.kubernetes.objects import Secret
+from cilia.cli.commands.kubernetes.placement import refuse_pinned
 from cilia.cli.commands.kubernetes.pods import control_plane_pods
 from cilia.cli.commands.kubernetes.programs import Deadline, ProgramFailed, Programs
 from cilia.cli.commands.kubernetes.rollout import RolloutStopped, wait_for_rollout
 from cilia.cli.commands.kubernetes.workloads import Workload, find_workloads
 from cilia.cli.commands.output import inform, warn
-from cilia.contracts.installation import AUTHORITY_SECRET, TRUST_SECRET
+from cilia.contracts.installation import AUTHORITY_SECRET
 from cilia.runtime.errors import BadInput
-from cilia.runtime.net.tls import CA_FILE
 from cilia.runtime.pki.errors import WrongPhase
 from cilia.runtime.pki.secret import PENDING, begin_step, extra_authority
 
@@ -46,21 +46,15 @@ def rotate_authority(programs: Programs, step: str | None) -> None:
             "required on Kubernetes: certificates are renewed automatically there, "
             "so only the certificate authority can be rotated",
         )
+    workloads = find_workloads(programs)
+    refuse_pinned(workloads)
     secret = programs.get(Secret, "secret", AUTHORITY_SECRET)
     secret = _replace_secret(programs, secret, begin_step(secret.data, step, datetime.now(UTC)))
     trusted = secret.data["cluster.crt"] + extra_authority(secret.data, "cluster")
-    workloads = find_workloads(programs)
     components = [each for each in workloads if each.kind == "Deployment" and each.component != "server"]
     try:
-        # The issuers are in NATS's pods, and update all other Secrets before they become ready.
-        _restart_pods(programs, _select(workloads, "server", "nats"), trusted)
-        if programs.get(Secret, "secret", TRUST_SECRET).data[CA_FILE] != trusted:
-            raise WrongPhase(
-                step,
-                "the certificate issuers in the cilia-nats pods are too old for this step; "
-                "upgrade their image, and run the command again",
-            )
-        for group in (_select(workloads, "etcd"), components, _select(workloads, "agent")):
+        # The issuers are in the server pods, and update all other Secrets before they become ready.
+        for group in (_select(workloads, "server"), components, _select(workloads, "agent")):
             _restart_pods(programs, group, trusted)
     except (ProgramFailed, RolloutStopped) as error:
         raise WrongPhase(step, f"{error}; run the command again to continue") from error

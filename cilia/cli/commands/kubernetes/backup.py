@@ -1,7 +1,7 @@
 """``cilia backup`` on Kubernetes: downloads an etcd snapshot with ``kubectl exec``.
 
-The snapshot is taken beside Cilia's certificate issuer, which has the etcd admin's certificate. It
-runs in the cilia-server pods, or with pinned placement in the cilia-nats pods.
+The snapshot is taken in the container ``manager`` of a cilia-server pod, which has the etcd admin's
+certificate.
 """
 
 import os
@@ -9,9 +9,11 @@ from pathlib import Path
 from tempfile import NamedTemporaryFile
 from typing import Final
 
-from cilia.cli.commands.kubernetes.pods import find_pods, ready_pods
+from cilia.cli.commands.kubernetes.placement import refuse_pinned
+from cilia.cli.commands.kubernetes.pods import ready_pods
 from cilia.cli.commands.kubernetes.programs import Programs
 from cilia.cli.commands.kubernetes.servers import read_servers
+from cilia.cli.commands.kubernetes.workloads import find_workloads
 from cilia.runtime.errors import Unavailable
 from cilia.store.kvstore.snapshot import check_snapshot
 
@@ -27,14 +29,14 @@ for member in $CILIA_ETCD_ENDPOINTS; do
 done
 exit 1
 """
-"""Uses only what the pods of all releases have, because a backup precedes an upgrade."""
+"""Uses only what the previous release's pods have too, because a backup precedes an upgrade."""
 
 
 def download_snapshot(programs: Programs, path: Path) -> int:
     """Write a verified snapshot to a new file, or write nothing; return its size in bytes.
 
     Raises:
-        Unavailable, ProgramFailed: No issuer is ready, or no etcd member responds.
+        Unavailable, ProgramFailed: No server pod is ready, or no etcd member responds.
         BadSnapshot: The download is incomplete.
         OSError: The file exists, or cannot be written.
     """
@@ -49,13 +51,11 @@ def download_snapshot(programs: Programs, path: Path) -> int:
 
 def _find_container(programs: Programs) -> tuple[str, ...]:
     """Return the arguments of ``kubectl exec`` that precede the script's shell."""
-    if pods := ready_pods(programs, "nats"):
-        return (pods[0].metadata.name, "--container=issuer", "--")
     servers = read_servers(programs)
     if servers is not None and not servers.etcd:
         raise Unavailable("Cilia in Kubernetes", "the manager is building a new etcd; try again when it is ready")
     if servers is not None and (pods := ready_pods(programs, "server")):
         endpoints = f"CILIA_ETCD_ENDPOINTS={','.join(servers.etcd)}"
         return (pods[0].metadata.name, "--container=manager", "--", "env", endpoints)
-    workload = "cilia-server" if servers or find_pods(programs, "server") else "cilia-nats"
-    raise Unavailable("Cilia in Kubernetes", f"no pod of {workload} is ready in namespace {programs.namespace}")
+    refuse_pinned(find_workloads(programs))
+    raise Unavailable("Cilia in Kubernetes", f"no pod of cilia-server is ready in namespace {programs.namespace}")

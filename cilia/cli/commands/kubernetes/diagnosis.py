@@ -29,14 +29,14 @@ class _Event(ApiStruct, frozen=True):
 def describe_servers(programs: Programs) -> list[str]:
     """Return why no NATS server may respond; nothing if Kubernetes cannot be read either."""
     try:
-        pods, servers = find_pods(programs, "server") or find_pods(programs, "nats"), read_servers(programs)
+        pods, servers = find_pods(programs, "server"), read_servers(programs)
     except Failure:
         return []
     found = describe_unready(programs, pods)
     if servers is not None and not servers.etcd:
         found.insert(0, "the manager is building a new etcd; running pods keep their network meanwhile")
     if not pods:
-        found.append(f"namespace {programs.namespace} has no pod of cilia-server or cilia-nats")
+        found.append(f"namespace {programs.namespace} has no pod of cilia-server")
     nodes = ", ".join(sorted(pod.spec.node_name for pod in pods))
     return found or [f"the server pods on {nodes} are reported ready; check the route and the firewall to these nodes"]
 

@@ -1,125 +1,74 @@
-"""Checks a change between pinned and automatic placement, and adapts the Helm values to it."""
+"""Chooses the nodes that may run the control plane, and refuses a pinned installation."""
 
-import re
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from typing import Any, Final
-from urllib.parse import urlsplit
 
-from cilia.cli.commands.kubernetes.members import ControlPlane, etcd_members
-from cilia.cli.commands.kubernetes.objects import Items, Node
-from cilia.cli.commands.kubernetes.pods import ready_pods
-from cilia.cli.commands.kubernetes.programs import Programs
-from cilia.cli.commands.kubernetes.release import Values, find_api_servers
-from cilia.cli.commands.kubernetes.rollout import explain_unfinished, find_unfinished, is_awaited
-from cilia.cli.commands.kubernetes.servers import SERVER_DEPLOYMENT
-from cilia.cli.commands.output import inform
-from cilia.runtime.errors import BadInput, Failure
+from cilia.cli.commands.kubernetes.objects import Node
+from cilia.cli.commands.kubernetes.workloads import Workload
+from cilia.cli.commands.output import warn
+from cilia.runtime.errors import BadInput, Failure, Unknown
 
-EXEMPT_API_PORT: Final = 6443
-"""The chart always exempts this port from node-to-node encryption."""
-HAS_MANAGER: Final = "import importlib.util as util; print(bool(util.find_spec('services.kubernetes.manager')))"
+AUTOMATIC: Final = "auto"
 
 
-class CannotMove(Failure):
-    """The installation is not in a state from which it can move to automatic placement."""
+class StillPinned(Failure):
+    """The installation has the pinned control plane of release 0.4, which the chart cannot run."""
 
-    def __init__(self, reason: str) -> None:
-        super().__init__(f"cannot move to automatic placement, so nothing was changed: {reason}")
-
-
-class CannotPin(BadInput):
-    """An upgrade cannot pin the control plane, because the named nodes may not have etcd's data."""
-
-    def __init__(self, nodes: ControlPlane) -> None:
-        names = ",".join(node["name"] for node in nodes)
+    def __init__(self) -> None:
         super().__init__(
-            f"controlPlane {names}",
-            "this installation uses automatic placement, and an upgrade cannot pin it; "
-            f"use 'cilia backup' and 'cilia restore FILE --control-plane {names}'",
+            "nothing was changed, because this installation's control plane is pinned to nodes, which this release "
+            "does not support; first run 'cilia upgrade --control-plane auto' with the command of release 0.4"
         )
 
 
-def automatic_values(programs: Programs, values: Values) -> Values:
-    """Return the values without the API servers' addresses that ``cilia install`` has filled in.
+def refuse_pinned(workloads: Sequence[Workload]) -> None:
+    """Raise :class:`StillPinned` if etcd runs in a DaemonSet, which an upgrade would delete."""
+    if any(each.component == "etcd" for each in workloads):
+        raise StillPinned
 
-    The pods then use the same address as their node's kubelet.
+
+def choose_nodes(nodes: Sequence[Node], names: str) -> list[Node]:
+    """Return the nodes that ``--control-plane`` names, separated by commas.
+
+    ``auto`` names none, unless a node has that name.
+
+    Raises:
+        BadInput, Unknown: A name is empty or unknown, or its node has no IPv4 address.
     """
-    urls, given = find_api_servers(programs), values.get("apiServers")
-    if given and not (given[-1:] == urls[-1:] and all(re.match(r"https://([\d.]+:|\[)", url) for url in given)):
-        return values  # the user's choice
-    result = {key: value for key, value in values.items() if key != "apiServers"}
-    # A node without a key must reach an API server on another node, whose port the chart lacks.
-    nodes = {each.address for node in programs.get(Items[Node], "nodes").items for each in node.status.addresses}
-    if ports := {url.port for url in map(urlsplit, urls) if url.port and url.hostname in nodes} - {EXEMPT_API_PORT}:
-        encryption = values.get("encryption") or {}
-        result["encryption"] = {**encryption, "exemptPorts": sorted({*(encryption.get("exemptPorts") or ()), *ports})}
-    return result
+    named, by_name = dict.fromkeys(names.split(",")), {node.metadata.name: node for node in nodes}
+    if not all(named):
+        raise BadInput(f"--control-plane {names!r}", "expected node names, separated by commas")
+    if names == AUTOMATIC:
+        if AUTOMATIC not in by_name:
+            return []
+        warn(f"{AUTOMATIC!r} means the node of that name; to allow all nodes, remove the Helm value 'affinity'")
+    for name in named:
+        if name not in by_name:
+            raise Unknown("node", name, by_name)
+    chosen = [by_name[name] for name in named]
+    require_ipv4(chosen)
+    return chosen
 
 
-def restricted_values(values: Values, nodes: ControlPlane) -> Values:
-    """Return the values that keep automatic placement on some nodes. No nodes lifts such a list."""
-    affinity, key = values.get("affinity") or {}, "requiredDuringSchedulingIgnoredDuringExecution"
-    of_nodes = dict(affinity.get("nodeAffinity") or {})
-    terms = [{"matchFields": [{"key": "metadata.name", "operator": "In", "values": [each["name"]]}]} for each in nodes]
-    if terms:
+def require_ipv4(nodes: Sequence[Node]) -> None:
+    """Refuse nodes whose first InternalIP is an IPv6 address, because servers listen on ``hostIP``.
+
+    Raises:
+        BadInput: There is such a node. A new node may have no address yet, and is accepted.
+    """
+    for node in nodes:
+        found = next((each.address for each in node.status.addresses if each.type == "InternalIP"), "")
+        if ":" in found:
+            reason = f"its first InternalIP is {found!r}; Cilia needs an IPv4 address"
+            raise BadInput(f"node {node.metadata.name}", reason)
+
+
+def restrict_affinity(affinity: Mapping[str, Any], nodes: Sequence[Node]) -> dict[str, Any]:
+    """Return an affinity that keeps the control plane on some nodes. No nodes lifts such a list."""
+    of_nodes, key = dict(affinity.get("nodeAffinity") or {}), "requiredDuringSchedulingIgnoredDuringExecution"
+    names = (node.metadata.name for node in nodes)
+    if terms := [{"matchFields": [{"key": "metadata.name", "operator": "In", "values": [name]}]} for name in names]:
         of_nodes[key] = {"nodeSelectorTerms": terms}
     elif not any("matchExpressions" in term for term in of_nodes.get(key, {}).get("nodeSelectorTerms", ())):
         of_nodes.pop(key, None)
-    changed = {name: value for name, value in {**affinity, "nodeAffinity": of_nodes}.items() if value}
-    return {"controlPlane": [], "affinity": changed}
-
-
-def pinned_values(programs: Programs, values: Values, nodes: ControlPlane) -> Values:
-    """Return the values for named nodes, with the ``apiServers`` that older releases require."""
-    dropped = [key for key in ("affinity", "history", "nodeSelector") if values.get(key)]
-    if dropped:
-        inform(f"removing the Helm values that need automatic placement: {', '.join(dropped)}")
-    kept = {key: value for key, value in values.items() if key not in dropped}
-    return {**kept, "controlPlane": nodes, "apiServers": values.get("apiServers") or find_api_servers(programs)}
-
-
-def require_movable(programs: Programs, pinned: ControlPlane, objects: Mapping[str, Any]) -> None:
-    """Check that the server pods can take over from the pinned etcd members.
-
-    Args:
-        objects: The release's objects after the upgrade.
-
-    Raises:
-        CannotMove: A pod is not ready, a member's node takes no server pod, or the image is old.
-    """
-    if unfinished := find_unfinished(programs, is_awaited):
-        raise CannotMove(f"all of Cilia's pods must be ready first:{explain_unfinished(programs, unfinished)}")
-    server = objects[SERVER_DEPLOYMENT]["spec"]["template"]["spec"]
-    nodes = {node.metadata.name: node for node in programs.get(Items[Node], "nodes").items}
-    for name in (member["name"] for member in etcd_members(pinned)):
-        if obstacle := _find_obstacle(nodes.get(name), server):
-            raise CannotMove(f"node {name} has etcd's data, so a server pod must start there, but {obstacle}")
-    _require_manager(programs, next(each["image"] for each in server["containers"] if each["name"] == "manager"))
-
-
-def _find_obstacle(node: Node | None, server: Mapping[str, Any]) -> str:
-    """Return why the scheduler would not use a node. The pinned etcd pods tolerate all taints."""
-    if node is None:
-        return "the node does not exist; replace it with 'cilia upgrade --control-plane NODE,...'"
-    if node.spec.unschedulable:
-        return "the node is cordoned"
-    for key, value in server.get("nodeSelector", {}).items():
-        if node.metadata.labels.get(key) != value:
-            return f"the node lacks the label {key}={value}; set the node selector after the move"
-    for taint in node.spec.taints:
-        if taint.effect != "PreferNoSchedule" and not any(
-            each.get("key", "") in ("", taint.key)
-            and each.get("effect", "") in ("", taint.effect)
-            and (each.get("operator") == "Exists" or each.get("value", "") == taint.value)
-            for each in server.get("tolerations") or ()
-        ):
-            return f"the node has the taint {taint.key}; add it to the value 'tolerations'"
-    return ""
-
-
-def _require_manager(programs: Programs, image: str) -> None:
-    """Refuse to keep the image of a release that has only pinned placement."""
-    for pod in ready_pods(programs, "nats")[:1]:
-        words = ("exec", pod.metadata.name, "--container=issuer", "--", "python3", "-c", HAS_MANAGER)
-        if any(each.image == image for each in pod.spec.containers) and programs.kubectl(*words).strip() == "False":
-            raise CannotMove(f"the image {image} is of an older release; set the values 'images.*' to this release")
+    return {name: value for name, value in {**affinity, "nodeAffinity": of_nodes}.items() if value}

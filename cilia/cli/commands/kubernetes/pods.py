@@ -39,7 +39,6 @@ class _Probe(ApiStruct, frozen=True):
 
 class _Container(ApiStruct, frozen=True):
     name: str = ""
-    image: str = ""
     ports: tuple[_Port, ...] = ()
     readiness_probe: _Probe = _Probe()
     env: tuple[_EnvVar, ...] = ()

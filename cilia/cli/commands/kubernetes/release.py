@@ -7,12 +7,9 @@ from collections.abc import Mapping
 from pathlib import Path
 from typing import Any, Final
 
-import yaml
-
 import cilia
 from cilia.cli.commands.arguments import add_repeatable, add_seconds
 from cilia.cli.commands.grammar import DRY_RUNS
-from cilia.cli.commands.kubernetes.objects import EndpointSlice, Items, Service, ServiceCidr, api_servers
 from cilia.cli.commands.kubernetes.programs import Deadline, ProgramFailed, Programs
 from cilia.cli.commands.kubernetes.rollout import is_awaited, is_control_plane, wait_for_rollout
 from cilia.cli.commands.kubernetes.workloads import find_workloads
@@ -67,35 +64,14 @@ def installed_values(programs: Programs) -> Values | None:
         raise
 
 
-def find_api_servers(programs: Programs) -> list[str]:
-    """Return the URLs of the API servers."""
-    selector = "--selector=kubernetes.io/service-name=kubernetes"
-    slices = programs.get(Items[EndpointSlice], "endpointslices", "--namespace=default", selector).items
-    return api_servers(programs.get(Service, "service", "kubernetes", "--namespace=default"), slices)
-
-
-def find_service_networks(programs: Programs) -> list[str]:
-    """Return the ClusterIP networks, or an empty list if Kubernetes has no ServiceCIDR resource."""
-    try:
-        return sorted(
-            {cidr for each in programs.get(Items[ServiceCidr], "servicecidrs").items for cidr in each.spec.cidrs}
-        )
-    except ProgramFailed as error:
-        if "doesn't have a resource type" in error.words:
-            return []
-        raise
-
-
 def put_release(programs: Programs, values: Values, *options: str) -> str:
     """Install or upgrade the release; values in ``options`` win over ``values``."""
     return programs.helm("upgrade", "--install", RELEASE, chart(), "--values=-", *options, text=_encode_values(values))
 
 
-def preview_release(programs: Programs, values: Values, *options: str) -> tuple[Values, dict[str, Any]]:
-    """Return the values that the release would have, and its objects by ``kind/name``."""
-    release = json.loads(put_release(programs, values, *options, "--dry-run=client", "--output=json"))
-    objects = filter(None, yaml.safe_load_all(release["manifest"]))
-    return release.get("config") or {}, {f"{each['kind'].lower()}/{each['metadata']['name']}": each for each in objects}
+def preview_values(programs: Programs, values: Values, *options: str) -> Values:
+    """Return the values that the release would have."""
+    return json.loads(put_release(programs, values, *options, "--dry-run=client", "--output=json")).get("config") or {}
 
 
 def _encode_values(values: Values) -> str:
@@ -119,20 +95,9 @@ def value_options(arguments: argparse.Namespace) -> list[str]:
     ]
 
 
-def keep_during_move(programs: Programs, objects: Values) -> None:
-    """Stop Helm from deleting objects before their successors of automatic placement run.
-
-    Args:
-        objects: The release's objects after the move.
-    """
-    for name in (POLICY, DNS_DAEMONSET) if "daemonset/cilia-proxy" in objects else (POLICY,):
-        if programs.kubectl("get", name, "--ignore-not-found", "--output=name"):
-            programs.kubectl("annotate", "--overwrite", name, "helm.sh/resource-policy=keep")
-
-
 def _remove_replaced_dns(programs: Programs) -> None:
-    """Delete the DaemonSet that a move has kept, once Envoy's pods run the DNS proxy."""
-    if {"server", "proxy", "dns"} <= {each.component for each in find_workloads(programs) if not each.awaits_deletion}:
+    """Delete the DaemonSet that an interrupted move of release 0.4 has kept beside Envoy's pods."""
+    if {"proxy", "dns"} <= {each.component for each in find_workloads(programs) if not each.awaits_deletion}:
         programs.kubectl("delete", DNS_DAEMONSET)
 
 
@@ -153,12 +118,8 @@ def roll_out(programs: Programs, values: Values, arguments: argparse.Namespace) 
     wait("wait", "--for=create", POLICY_KIND)
     wait("wait", CRD_WAIT_OPTION, POLICY_KIND)
     wait("wait", "--for=condition=Established", POLICY_KIND)
-    if not programs.kubectl("get", POLICY, "--ignore-not-found", "--output=name"):
-        installed = installed_values(programs) or {}
-        if installed.get("controlPlane"):
-            put_release(programs, installed)  # the chart adds the policy, which an older image does not create
-        elif installed.get("networkPolicy", True):
-            wait("wait", "--for=create", POLICY)
+    if (installed_values(programs) or {}).get("networkPolicy", True):
+        wait("wait", "--for=create", POLICY)
     if arguments.wait:
         inform("waiting for the agents")
         wait_for_rollout(programs, is_awaited, deadline)

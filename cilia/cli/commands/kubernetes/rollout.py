@@ -9,7 +9,7 @@ from cilia.cli.commands.kubernetes.diagnosis import describe_unready
 from cilia.cli.commands.kubernetes.pods import find_pods
 from cilia.cli.commands.kubernetes.programs import Deadline, ProgramFailed, Programs
 from cilia.cli.commands.kubernetes.servers import read_servers
-from cilia.cli.commands.kubernetes.workloads import describe_unfinished, find_workloads, is_automatic
+from cilia.cli.commands.kubernetes.workloads import describe_unfinished, find_workloads
 from cilia.cli.commands.output import inform
 from cilia.runtime.errors import Failure
 
@@ -34,15 +34,14 @@ def is_awaited(component: str) -> bool:
     return component != "bgp"
 
 
-def find_unfinished(programs: Programs, is_wanted: Callable[[str], bool]) -> dict[str, str]:
+def _find_unfinished(programs: Programs, is_wanted: Callable[[str], bool]) -> dict[str, str]:
     """Return the state of each wanted component that is not rolled out."""
-    workloads = find_workloads(programs)
-    servers = read_servers(programs) if is_automatic(workloads) else None
+    workloads, servers = find_workloads(programs), read_servers(programs)
     states = {each.component: describe_unfinished(each, servers) for each in workloads if is_wanted(each.component)}
     return {component: state for component, state in states.items() if state}
 
 
-def explain_unfinished(programs: Programs, unfinished: Mapping[str, str]) -> str:
+def _explain_unfinished(programs: Programs, unfinished: Mapping[str, str]) -> str:
     """Return indented lines with each component's state, and its pods that are not ready."""
     lines = []
     for component, state in unfinished.items():
@@ -64,7 +63,7 @@ def wait_for_rollout(programs: Programs, is_wanted: Callable[[str], bool], deadl
     since = time.monotonic()
     for is_last in deadline.attempts():
         try:
-            unfinished = find_unfinished(programs, is_wanted)
+            unfinished = _find_unfinished(programs, is_wanted)
         except ProgramFailed:
             if is_last:
                 raise
@@ -74,6 +73,6 @@ def wait_for_rollout(programs: Programs, is_wanted: Callable[[str], bool], deadl
         if unfinished != previous:
             previous, since = unfinished, time.monotonic()
         elif time.monotonic() - since > REPORT_SECONDS and not is_last:
-            inform(f"still waiting for:{explain_unfinished(programs, unfinished)}")
+            inform(f"still waiting for:{_explain_unfinished(programs, unfinished)}")
             since = time.monotonic()
-    raise RolloutStopped(explain_unfinished(programs, previous))
+    raise RolloutStopped(_explain_unfinished(programs, previous))

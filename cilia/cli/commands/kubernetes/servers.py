@@ -1,4 +1,4 @@
-"""Reads which servers an installation with automatic placement has at present."""
+"""Reads which servers an installation has at present."""
 
 from typing import Final
 
@@ -10,13 +10,12 @@ from cilia.contracts.installation import SECRET_LABELS
 from cilia.contracts.servers import SERVERS_CONFIG_MAP, SERVERS_FILE, Servers
 from cilia.runtime.errors import Unavailable
 
-SERVER_DEPLOYMENT: Final = "deployment/cilia-server"
 ISSUED_OBJECTS: Final = "--selector=" + ",".join(f"{key}={value}" for key, value in SECRET_LABELS.items())
-"""Selects the objects that issuers and managers create, which are not part of the Helm release."""
+"""Selects the objects that the managers create, which are not part of the Helm release."""
 
 
 def read_servers(programs: Programs) -> Servers | None:
-    """Return the manager's list; None with pinned placement, or before a manager has run.
+    """Return the manager's list; None before a manager has run.
 
     Raises:
         Unavailable: The list is damaged.

@@ -1,6 +1,5 @@
 """Reads Cilia's Deployments and DaemonSets, and decides whether they are rolled out."""
 
-from collections.abc import Sequence
 from typing import Final
 
 from msgspec import field
@@ -66,11 +65,6 @@ class Workload(ApiStruct, frozen=True):
 def find_workloads(programs: Programs, *options: str) -> tuple[Workload, ...]:
     """Return Cilia's Deployments and DaemonSets."""
     return programs.get(Items[Workload], "deployments,daemonsets", ALL_COMPONENTS, *options).items
-
-
-def is_automatic(workloads: Sequence[Workload]) -> bool:
-    """Return True if the workloads are those of automatic placement."""
-    return any(each.component == "server" for each in workloads)
 
 
 def describe_unfinished(workload: Workload, servers: Servers | None) -> str:

@@ -17,7 +17,7 @@
 {{- range $name, $value := omit (.Values.dns | default dict) "proxy" }}
   {{- $_ := set $own (printf "dns.%s" (snakecase $name)) $value }}
 {{- end }}
-{{- if not (or .Values.controlPlane .Values.cleanup) }}
+{{- if not .Values.cleanup }}
   {{- $_ := set $own "enrolment_directory" "/enrolment" }}
 {{- end }}
 {{- if eq (toString .Values.policyDenyResponse) "icmp" }}

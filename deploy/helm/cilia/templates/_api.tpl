@@ -8,7 +8,7 @@
 {{- if not .Values.apiServers -}}
 - name: api-server
   {{- include "cilia.image" (list . "cilia") | nindent 2 }}
-  command: [python3, -m, services.kubernetes.api.kubelet, /host, /api-server/urls]
+  command: [python3, -P, -m, services.kubernetes.api.kubelet, /host, /api-server/urls]
   securityContext:
     {{- include "cilia.confined" list | nindent 4 }}
     runAsUser: 0

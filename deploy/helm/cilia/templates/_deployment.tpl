@@ -13,14 +13,9 @@ apiVersion: apps/v1
 kind: Deployment
 metadata: {{- include "cilia.metadata" (list .root .name) | nindent 2 }}
   annotations: {{- include "cilia.guarded" .root | nindent 4 }}
-    {{- if not $values.controlPlane }}
     # The manager sets `replicas`, because the number of nodes changes.
     cilia.io/max-replicas: {{ int $values.replicas | quote }}
-    {{- end }}
 spec:
-  {{- with $values.controlPlane }}
-  replicas: {{ min $values.replicas (len .) }}
-  {{- end }}
   selector:
     matchLabels: {{- include "cilia.selector" .name | nindent 6 }}
   # Only one replica fits on a node, because it uses the node's ports.
@@ -29,7 +24,7 @@ spec:
   template:
     metadata: {{- include "cilia.podMetadata" (list .root .name dict) | nindent 6 }}
     spec:
-      {{- include "cilia.controlPod" (list .root $values.controlPlane) | nindent 6 }}
+      {{- include "cilia.controlPod" .root | nindent 6 }}
       tolerations: {{ include "cilia.controlTolerations" .root }}
       {{- if $usesApi }}
       serviceAccountName: cilia-kubernetes

@@ -1,7 +1,7 @@
 {{/* Component whose pod runs the proxy for DNS over TCP: agent, dns or proxy. */}}
 {{- define "cilia.dnsPod" -}}
 {{- if eq (toString ((.Values.dns).proxy).enabled) "false" }}agent
-{{- else if or .Values.controlPlane (eq (toString (.Values.envoy).enabled) "false") }}dns
+{{- else if eq (toString (.Values.envoy).enabled) "false" }}dns
 {{- else }}proxy
 {{- end }}
 {{- end }}
@@ -10,8 +10,7 @@
 {{- define "cilia.dnsContainer" -}}
 - name: dns
   {{- include "cilia.image" (list . "cilia") | nindent 2 }}
-  # The image of a release without DNS rules lacks the program.
-  command: [sh, -c, "command -v cilia-dns-on-demand >/dev/null && exec cilia-dns-on-demand; exec sleep infinity"]
+  command: [cilia-dns-on-demand]
   {{- $log := pick (.Values.settings | default dict) "log.level" "log.format" "log_level" "log_format" }}
   env: {{- include "cilia.environment" (list $log) | nindent 4 }}
   {{- include "cilia.settlingProbe" . | nindent 2 }}

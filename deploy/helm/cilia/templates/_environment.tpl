@@ -26,22 +26,18 @@
 {{- end }}
 
 {{/*
-A list in the syntax of cilia/runtime/text/lists.py; takes (list name items). Commas are preferred, because the
-images of older releases do not read JSON arrays. Empty items are left out: `--set 'name={}'` produces one.
+A list in the syntax of cilia/runtime/text/lists.py; takes (list name items).
+Empty items are left out: `--set 'name={}'` produces one.
 */}}
 {{- define "cilia.listText" -}}
 {{- $items := list }}
-{{- $isPlain := true }}
 {{- range without (last .) "" nil }}
-  {{- $item := include "cilia.valueText" (list (first $) .) }}
-  {{- $items = append $items $item }}
-  {{- $hasWholeBrackets := regexMatch `^(\\.|\{[^{}]*\}|\[[^\[\]]+\]|\([^{\[()]*\)|[^{\[(\\])+$` $item }}
-  {{- $isPlain = and $isPlain $hasWholeBrackets (not (regexMatch `[,"]|^[^!-~]|[^!-~]$|^\[\s` $item)) }}
+  {{- $items = append $items (include "cilia.valueText" (list (first $) .)) }}
 {{- end }}
 {{- /* Only label rules, selectors and header filters can contain a comma. In other lists, ["eth0,eth1"] has two items. */}}
 {{- $isNodeLabels := and (eq (first .) "LABELS") (regexMatch `^\s*[\w./-]+=` (join "," $items)) }}
 {{- $isText := and (regexMatch "(^|__|SOURCE_|DESTINATION_|EITHER_)LABELS$|(FILTER|EXCLUDE)_HEADERS$" (first .)) (not $isNodeLabels) }}
-{{- ternary (toJson $items) (join "," $items) (and $isText (not $isPlain)) }}
+{{- ternary (toJson $items) (join "," $items) $isText }}
 {{- end }}
 
 {{/*

@@ -1,32 +1,17 @@
-{{/*
-The control plane has two placements. It is pinned to the nodes of `controlPlane`, or automatic if that
-value is empty.
-*/}}
-
-{{/* Spec fields shared by the control plane's pods; takes (list $ nodes). No nodes means automatic placement. */}}
+{{/* Spec fields shared by the control plane's pods. */}}
 {{- define "cilia.controlPod" -}}
-{{- $values := (first .).Values -}}
-{{ include "cilia.pod" (first .) }}
-{{ include "cilia.nodeSelector" $values.nodeSelector }}
+{{ include "cilia.pod" . }}
+{{ include "cilia.nodeSelector" .Values.nodeSelector }}
 priorityClassName: system-cluster-critical
 securityContext:
   runAsUser: 65534
   runAsGroup: 65534
   fsGroup: 65534
   seccompProfile: {type: RuntimeDefault}
-{{- if last . }}
-affinity:
-  nodeAffinity:
-    requiredDuringSchedulingIgnoredDuringExecution:
-      nodeSelectorTerms:
-        {{- range last . }}
-        - matchFields: [{key: metadata.name, operator: In, values: [{{ .name | quote }}]}]
-        {{- end }}
-{{- else }}
 {{- $role := dict "key" "node-role.kubernetes.io/control-plane" "operator" "Exists" }}
 {{- $term := dict "weight" 100 "preference" (dict "matchExpressions" (list $role)) }}
 {{- $default := dict "nodeAffinity" (dict "preferredDuringSchedulingIgnoredDuringExecution" (list $term)) }}
-affinity: {{ mergeOverwrite $default ($values.affinity | default dict) | toJson }}
+affinity: {{ mergeOverwrite $default (.Values.affinity | default dict) | toJson }}
 # The pods' host ports already keep two replicas off the same node.
 topologySpreadConstraints:
   - topologyKey: topology.kubernetes.io/zone
@@ -34,7 +19,6 @@ topologySpreadConstraints:
     whenUnsatisfiable: ScheduleAnyway
     labelSelector: {matchLabels: {app.kubernetes.io/name: cilia}}
     matchLabelKeys: [app.kubernetes.io/component]
-{{- end }}
 {{- end }}
 
 {{/* A pod's node selector; takes the user's selector, or nil. */}}
@@ -48,7 +32,7 @@ pods of an unreachable node. The first matching toleration applies, so the short
 */}}
 {{- define "cilia.controlTolerations" -}}
 {{- $all := .Values.tolerations }}
-{{- if not (or .Values.controlPlane (contains "node.kubernetes.io/unreachable" (toJson $all))) }}
+{{- if not (contains "node.kubernetes.io/unreachable" (toJson $all)) }}
   {{- $unreachable := dict "key" "node.kubernetes.io/unreachable" "operator" "Exists" "effect" "NoExecute" "tolerationSeconds" 15 }}
   {{- $all = prepend ($all | default list) $unreachable }}
 {{- end }}
@@ -57,26 +41,21 @@ pods of an unreachable node. The first matching toleration applies, so the short
 
 {{/* Volume with the servers' addresses. It is optional, because the manager creates the ConfigMap later. */}}
 {{- define "cilia.serversVolume" -}}
-{{- if not .Values.controlPlane -}}
 - {name: servers, configMap: {name: cilia-servers, optional: true}}
-{{- end }}
 {{- end }}
 
 {{/* Mount of cilia.serversVolume. */}}
 {{- define "cilia.serversMount" -}}
-{{- if not .Values.controlPlane -}}
 - {name: servers, mountPath: /servers, readOnly: true}
-{{- end }}
 {{- end }}
 
 {{/* Not empty if the components run in one process. */}}
 {{- define "cilia.isSingleProcess" -}}
-{{- $given := (.Values.singleProcess).enabled }}
-{{- if ternary $given (not .Values.controlPlane) (kindIs "bool" $given) }}true{{ end }}
+{{- if ne (toString (.Values.singleProcess).enabled) "false" }}true{{ end }}
 {{- end }}
 
-{{/* Annotations of each object that depends on the cluster's name or on the placement; admission.yaml checks them. */}}
+{{/* Annotations of each object that depends on the cluster's name or on etcd's data; admission.yaml checks them. */}}
 {{- define "cilia.guarded" -}}
 cilia.io/cluster: {{ .Values.cluster | quote }}
-cilia.io/placement: {{ include "cilia.peers" . | default "automatic" | quote }}
+cilia.io/placement: automatic
 {{- end }}

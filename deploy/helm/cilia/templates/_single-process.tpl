@@ -17,7 +17,7 @@
 {{- /* An upgrade with --reuse-values may lack the defaults of values.yaml. */}}
 {{- $process := $values.singleProcess | default (dict "resources" (dict "requests" (dict "cpu" "100m" "memory" "160Mi"))) }}
 {{- $port := $process.port | default 9970 | int }}
-{{- $probes := include "cilia.probes" (list .root $port) | fromYaml }}
+{{- $probes := include "cilia.probes" $port | fromYaml }}
 {{- $bus := include "cilia.busSettings" .root | fromJson }}
 {{- $shared := include "cilia.hostedSettings" (list $bus (include "cilia.metricsSettings" .root | fromJson) .elected $values.settings) | fromJson }}
 {{- $settings := dict "telemetry_listen" (printf "$(NODE_ADDRESS):%d" $port) }}

@@ -7,7 +7,7 @@ metadata:
   name: cilia
   labels: {{- include "cilia.selector" "admission" | nindent 4 }}
 spec:
-  # The issuers record the running cluster in the annotations of this Secret.
+  # The manager records the running cluster in the annotations of this Secret.
   paramKind: {apiVersion: v1, kind: Secret}
   matchConstraints:
     namespaceSelector: {matchLabels: {kubernetes.io/metadata.name: {{ .Release.Namespace | quote }}}}
@@ -27,24 +27,14 @@ spec:
       expression: "oldObject == null ? '' : oldObject.metadata.?annotations['cilia.io/placement'].orValue('')"
     - name: runningCluster
       expression: params.metadata.?annotations['cilia.io/cluster'].orValue(variables.cluster)
-    - name: members
-      expression: params.metadata.?annotations['cilia.io/peer-urls'].orValue('')
-    - name: restored
-      expression: params.metadata.?annotations['cilia.io/restored-members'].orValue('')
   validations:
     - expression: variables.cluster == variables.runningCluster
       messageExpression: >-
         'cluster: cannot rename the cluster from %s to %s after the installation; keep the old name'
         .format([variables.runningCluster, variables.cluster])
-    # New members join through the old ones, so a majority must stay, unless `cilia restore` has prepared them.
-    - expression: >-
-        variables.placement == 'automatic' || variables.placement == variables.oldPlacement ||
-        variables.placement == variables.restored || variables.members == '' ||
-        2 * size(variables.members.split(',').filter(url, (variables.placement + ',').contains('=' + url + ','))) >
-        size(variables.members.split(','))
-      messageExpression: >-
-        "controlPlane: cannot change etcd's members from %s to %s: ".format([variables.members, variables.placement]) +
-        "a majority of the current members must stay; otherwise use 'cilia backup' and 'cilia restore --control-plane'"
+    # A pinned revision of release 0.4 would start etcd on nodes that may not have its data.
+    - expression: variables.placement == 'automatic' || variables.placement == variables.oldPlacement
+      message: "controlPlane: cannot pin the control plane of this installation; roll back to a revision without this value"
 ---
 apiVersion: admissionregistration.k8s.io/v1
 kind: ValidatingAdmissionPolicyBinding

@@ -43,7 +43,8 @@ spec:
             - -ec
             - |
               put() { cp "$1" "/opt/cni/bin/.$2.new"; chmod 755 "/opt/cni/bin/.$2.new"; mv "/opt/cni/bin/.$2.new" "/opt/cni/bin/$2"; }
-              put "$(python3 -c 'import cilia; print(*cilia.__path__)')/kernel/cni/cilia-cni" cilia-cni
+              # An upgrade may keep the image of release 0.4, which has the plugin in another folder.
+              put "$(find "$(python3 -P -c 'import cilia; print(*cilia.__path__)')" -name cilia-cni)" cilia-cni
               # containerd before 2.0 calls it for each pod.
               [ -e /opt/cni/bin/loopback ] || put /usr/lib/cni/loopback loopback
           securityContext:
@@ -75,7 +76,7 @@ spec:
           env: {{- include "cilia.agentEnvironment" . | nindent 12 }}
             - {name: NODE_ADDRESSES, valueFrom: {fieldRef: {fieldPath: status.hostIPs}}}
           # With this query, the agent is ready from the moment that its health probes have passed.
-          {{- include "cilia.probes" (list . .Values.agent.port) | replace "/healthz" (quote "/healthz?rollout") | nindent 10 }}
+          {{- include "cilia.probes" .Values.agent.port | replace "/healthz" (quote "/healthz?rollout") | nindent 10 }}
           resources: {{ toJson .Values.agent.resources }}
           securityContext: {{- include "cilia.agentContext" . | nindent 12 }}
           volumeMounts:
@@ -92,27 +93,11 @@ spec:
             {{- if include "cilia.dynamicExport" . | fromJson }}
             - {name: flowlog-config, mountPath: /flowlog-config, readOnly: true}
             {{- end }}
-            {{- if not .Values.controlPlane }}
             - {name: enrolment, mountPath: /enrolment, readOnly: true}
-            {{- end }}
             {{- if $findsApiServer }}{{ include "cilia.apiMount" . | nindent 12 }}{{ end }}
             {{- include "cilia.metricsMounts" . | indent 12 }}
             {{- include "cilia.serversMount" . | nindent 12 }}
             {{- include "cilia.items" .Values.agent.extraVolumeMounts | indent 12 }}
-        {{- if .Values.controlPlane }}
-        - name: enrolment
-          {{- include "cilia.image" (list . "cilia") | nindent 10 }}
-          command: [python3, -m, services.kubernetes.enrolment.applicant]
-          {{- $issuers := include "cilia.addresses" (list .Values.controlPlane "" .Values.ports.issuer) }}
-          env: {{- include "cilia.environment" (list (dict "issuers" $issuers)) | nindent 12 }}
-          resources: {requests: {cpu: 1m, memory: 24Mi}}
-          securityContext:
-            {{- include "cilia.confined" list | nindent 12 }}
-            seLinuxOptions: {type: spc_t}
-          volumeMounts:
-            - {name: state, mountPath: /var/lib/cilia/tls, subPath: tls}
-            - {name: enrolment, mountPath: /enrolment, readOnly: true}
-        {{- end }}
       volumes:
         {{- include "cilia.nodeVolumes" . | nindent 8 }}
         - {name: cgroup, hostPath: {path: {{ .Values.agent.paths.cgroup | quote }}, type: Directory}}

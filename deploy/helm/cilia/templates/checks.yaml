@@ -1,13 +1,10 @@
-{{- /* These names become part of etcd's --initial-cluster, which has no way to quote them. */}}
-{{- range .Values.controlPlane }}
-  {{- if not (regexMatch `^[\w.-]+$` .name) }}
-    {{- fail (printf "controlPlane: %q is not the name of a Kubernetes node" .name) }}
-  {{- end }}
-{{- end }}
-{{- range list "nodeSelector" "affinity" }}
-  {{- if and $.Values.controlPlane (get $.Values .) }}
-    {{- fail (printf "%s cannot be combined with controlPlane, which already names the nodes; remove one of them" .) }}
-  {{- end }}
+{{- /* This chart lacks the pods of a pinned etcd, so Helm would delete them. The lookup is empty under `helm template`. */}}
+{{- if and (not .Values.cleanup) (or .Values.controlPlane (lookup "apps/v1" "DaemonSet" .Release.Namespace "cilia-etcd")) }}
+  {{- fail (print
+    "controlPlane: this release cannot run a control plane that is pinned to nodes, so nothing was changed. "
+    "Move a pinned installation first: run 'cilia upgrade --control-plane auto' with release 0.4. "
+    "Otherwise remove this value; nodeSelector and affinity choose the control plane's nodes"
+  ) }}
 {{- end }}
 {{- if not (or .Values.ipam.ipv4 .Values.ipam.ipv6) }}
   {{- fail "ipam.ipv4 and ipam.ipv6 are both empty: set at least one pod network" }}
@@ -34,31 +31,3 @@
   {{- end }}
 {{- end }}
 {{- include "cilia.checkEncryption" (.Values.encryption | default dict) }}
-{{- /*
-admission.yaml enforces the following rules under every tool. Helm also checks them for a pinned installation,
-because the first upgrade from an older chart changes the pods before that policy exists.
-*/}}
-{{- with and (not .Values.cleanup) (lookup "apps/v1" "DaemonSet" .Release.Namespace "cilia-etcd") }}
-  {{- $cluster := dig "metadata" "annotations" "cilia.io/cluster" $.Values.cluster . }}
-  {{- if ne $cluster $.Values.cluster }}
-    {{- fail (printf "cluster: cannot rename the cluster from %s to %s after the installation; keep the old name" $cluster $.Values.cluster) }}
-  {{- end }}
-  {{- $was := dig "metadata" "annotations" "cilia.io/members" "" . }}
-  {{- $peers := include "cilia.peers" $ }}
-  {{- $secret := lookup "v1" "Secret" $.Release.Namespace "cilia-etcd-members" }}
-  {{- if not (has $peers (list "" $was (dig "metadata" "annotations" "cilia.io/restored-members" "" $secret))) }}
-    {{- $refusal := printf "controlPlane: cannot change etcd's members from %s to %s" $was $peers }}
-    {{- $record := dig "data" "members" "" $secret }}
-    {{- if not $record }}
-      {{- fail (printf "%s: the Secret cilia-etcd-members does not list the current members yet; first upgrade without this change" $refusal) }}
-    {{- end }}
-    {{- $members := b64dec $record | splitList "\n" }}
-    {{- $staying := 0 }}
-    {{- range splitList "," $peers }}
-      {{- if has (splitList "=" . | last) $members }}{{ $staying = add1 $staying }}{{ end }}
-    {{- end }}
-    {{- if le (mul 2 $staying) (len $members) }}
-      {{- fail (printf "%s: a majority of the current members must stay; otherwise use 'cilia backup' and 'cilia restore --control-plane'" $refusal) }}
-    {{- end }}
-  {{- end }}
-{{- end }}

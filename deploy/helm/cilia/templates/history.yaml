@@ -1,7 +1,4 @@
 {{- if and (.Values.history).claim (not .Values.cleanup) }}
-{{- if .Values.controlPlane }}
-  {{- fail (printf "history.claim: %q needs automatic placement; empty this value or controlPlane" .Values.history.claim) }}
-{{- end }}
 {{- $owners := list "loadbalancer" "policy" "recorder" }}
 {{- $hubble := .Values.services.hubble }}
 # No other pod mounts the volume, because its storage driver may need the pod network.
@@ -17,13 +14,13 @@ spec:
   template:
     metadata: {{- include "cilia.podMetadata" (list . "history" dict) | nindent 6 }}
     spec:
-      {{- include "cilia.controlPod" (list . list) | nindent 6 }}
+      {{- include "cilia.controlPod" . | nindent 6 }}
       tolerations: {{ include "cilia.controlTolerations" . }}
       automountServiceAccountToken: false
       containers:
         - name: archive
           {{- include "cilia.image" (list . "cilia") | nindent 10 }}
-          command: [python3, -m, services.kubernetes.archive]
+          command: [python3, -P, -m, services.kubernetes.archive]
           {{- $etcd := dict "etcd.servers_file" "/servers/servers.json" "etcd.tls" "/tls" "etcd.max_request_bytes" 10485760 }}
           env: {{- include "cilia.environment" (list $etcd (dict "cluster" .Values.cluster)) | nindent 12 }}
           resources: {{ toJson .Values.history.resources }}

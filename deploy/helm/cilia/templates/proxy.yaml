@@ -20,8 +20,7 @@ spec:
       containers:
         - name: proxy
           {{- include "cilia.image" (list . "cilia") | nindent 10 }}
-          # The image of a release without HTTP rules lacks the program.
-          command: [sh, -c, "command -v cilia-proxy-on-demand >/dev/null && exec env HANDOVER_SECONDS=15 cilia-proxy-on-demand; exec sleep infinity"]
+          command: [env, HANDOVER_SECONDS=15, cilia-proxy-on-demand]
           {{- $log := pick (.Values.settings | default dict) "log.level" "log.format" "log_level" "log_format" }}
           env: {{- include "cilia.environment" (list $log) | nindent 12 }}
           {{- include "cilia.settlingProbe" . | nindent 10 }}

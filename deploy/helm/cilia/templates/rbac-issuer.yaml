@@ -31,7 +31,7 @@ rules:
     resources: [secrets]
     verbs: [get, update]
     resourceNames:
-      {{- range concat (list "admin" "authority" "etcd" "etcd-members" "keeper" "observer" "peers" "trust") (keys .Values.services | sortAlpha) }}
+      {{- range concat (list "admin" "authority" "etcd" "etcd-members" "observer" "trust") (keys .Values.services | sortAlpha) }}
       - cilia-{{ . }}
       {{- end }}
 ---

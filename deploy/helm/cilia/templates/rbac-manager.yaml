@@ -1,4 +1,4 @@
-{{- if not (or .Values.cleanup .Values.controlPlane) }}
+{{- if not .Values.cleanup }}
 # The permissions that the manager needs in addition to those of a certificate issuer.
 apiVersion: rbac.authorization.k8s.io/v1
 kind: Role

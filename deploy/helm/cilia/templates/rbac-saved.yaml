@@ -1,4 +1,4 @@
-{{- if not (or .Values.cleanup .Values.controlPlane) }}
+{{- if not .Values.cleanup }}
 # The Secrets of the saved state. The Role cilia-issuer permits their creation.
 apiVersion: rbac.authorization.k8s.io/v1
 kind: Role

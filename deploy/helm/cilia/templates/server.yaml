@@ -1,7 +1,7 @@
-{{- if not (or .Values.cleanup .Values.controlPlane) }}
+{{- if not .Values.cleanup }}
 {{- $script := .Files.Get "files/run-server.sh" }}
 {{- $ports := .Values.ports }}
-# etcd and NATS in automatic placement (docs/internals/servers.md).
+# etcd and NATS (docs/internals/servers.md).
 apiVersion: apps/v1
 kind: Deployment
 metadata: {{- include "cilia.metadata" (list . "server") | nindent 2 }}
@@ -15,7 +15,7 @@ spec:
   template:
     metadata: {{- include "cilia.podMetadata" (list . "server" dict) | nindent 6 }}
     spec:
-      {{- include "cilia.controlPod" (list . list) | nindent 6 }}
+      {{- include "cilia.controlPod" . | nindent 6 }}
       tolerations: {{ include "cilia.controlTolerations" . }}
       serviceAccountName: cilia-issuer
       automountServiceAccountToken: false
@@ -43,7 +43,32 @@ spec:
             - /pki/etcd
             - etcd
             - --name=$(NODE_ADDRESS)
-            {{- include "cilia.etcdArguments" (list . "/pki/etcd/" "/pki/etcd/peers-") | nindent 12 }}
+            - --data-dir=/etcd/data
+            - --logger=zap
+            - --log-level=warn
+            - --listen-client-urls=https://$(NODE_ADDRESS):{{ $ports.etcd }}
+            - --advertise-client-urls=https://$(NODE_ADDRESS):{{ $ports.etcd }}
+            - --listen-metrics-urls=http://127.0.0.1:{{ $ports.etcdMetrics }}
+            - --client-cert-auth
+            - --client-cert-allowed-hostname=etcd-client.cilia
+            - --enable-grpc-gateway=false
+            - --trusted-ca-file=/pki/etcd/ca.crt
+            - --cert-file=/pki/etcd/tls.crt
+            - --key-file=/pki/etcd/tls.key
+            - --listen-peer-urls=https://$(NODE_ADDRESS):{{ $ports.etcdPeers }}
+            - --initial-advertise-peer-urls=https://$(NODE_ADDRESS):{{ $ports.etcdPeers }}
+            - --peer-client-cert-auth
+            - --peer-trusted-ca-file=/pki/etcd/peers-ca.crt
+            - --peer-cert-file=/pki/etcd/peers-tls.crt
+            - --peer-key-file=/pki/etcd/peers-tls.key
+            - --max-txn-ops=10000
+            - --max-request-bytes=10485760
+            {{- with .Values.etcd.quotaBytes }}
+            - --quota-backend-bytes={{ int64 . }}
+            {{- end }}
+            - --auto-compaction-mode=periodic
+            - --auto-compaction-retention=10m
+            - --snapshot-count=10000
           env: {{- include "cilia.environment" list | nindent 12 }}
             - {name: PEER_URL, value: "https://$(NODE_ADDRESS):{{ $ports.etcdPeers }}"}
           resources: {{ toJson .Values.etcd.resources }}
@@ -73,7 +98,7 @@ spec:
       containers:
         - name: manager
           {{- include "cilia.image" (list . "cilia") | nindent 10 }}
-          command: [python3, -m, services.kubernetes.manager]
+          command: [python3, -P, -m, services.kubernetes.manager]
           {{- $settings := dict
             "cluster" .Values.cluster
             "namespace" .Release.Namespace
@@ -83,7 +108,7 @@ spec:
           }}
           {{- with .Values.etcd.rebuildSeconds }}{{ $_ := set $settings "rebuild_seconds" . }}{{ end }}
           {{- /* The scheduler of older Kubernetes releases ignores the ports of sidecars, so all stand here. */}}
-          {{- $probes := include "cilia.probes" (list . .Values.issuer.port) | fromYaml }}
+          {{- $probes := include "cilia.probes" .Values.issuer.port | fromYaml }}
           {{- range $name, $port := pick $ports "nats" "natsRoutes" "issuer" "etcd" "etcdPeers" }}
             {{- $_ := set $settings (printf "ports.%s" (snakecase $name)) $port }}
             {{- $_ := set $probes "ports" (append $probes.ports (dict "name" (kebabcase $name) "containerPort" $port)) }}

@@ -17,7 +17,7 @@
     {{- fail "prometheus.serviceMonitor.tlsConfig: prometheus.tls.mtls requires a client certificate; set cert and keySecret" }}
   {{- end }}
 {{- end }}
-{{- $names := list "agent" (ternary "server" "nats" (not .Values.controlPlane)) }}
+{{- $names := list "agent" "server" }}
 {{- if include "cilia.isSingleProcess" . }}
   {{- $names = append $names "control-plane" }}
 {{- else }}

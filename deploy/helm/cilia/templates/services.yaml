@@ -2,13 +2,7 @@
 {{- $pools := list }}
 {{- with .Values.ipam.ipv4 }}{{ $pools = append $pools (printf "default=%s" .) }}{{ end }}
 {{- with .Values.ipam.ipv6 }}{{ $pools = append $pools (printf "default6=%s" .) }}{{ end }}
-{{- $elected := dict "etcd.tls" "/tls" "etcd.max_txn_ops" 10000 "etcd.max_request_bytes" 10485760 }}
-{{- if .Values.controlPlane }}
-  {{- $_ := set $elected "expected_replicas" (min .Values.replicas (len .Values.controlPlane)) }}
-  {{- $_ := set $elected "etcd.endpoints" (include "cilia.etcdEndpoints" .) }}
-{{- else }}
-  {{- $_ := set $elected "etcd.servers_file" "/servers/servers.json" }}
-{{- end }}
+{{- $elected := dict "etcd.servers_file" "/servers/servers.json" "etcd.tls" "/tls" "etcd.max_txn_ops" 10000 "etcd.max_request_bytes" 10485760 }}
 {{- with .Values.etcd.quotaBytes }}{{ $_ := set $elected "etcd.quota_bytes" (int64 .) }}{{ end }}
 {{- $wireguard := (.Values.encryption).port | default 51871 | int }}
 {{- /* Ports that cannot be host ports: the defaults of reserved_ports, and the chart's ports. */}}
@@ -24,7 +18,8 @@
 {{- $_ := set $special.kubernetes "helm_release" (printf "%s/%s" .Release.Namespace .Release.Name) }}
 {{- if .Values.besideCilium }}{{ $_ := set $special.kubernetes "beside_cilium" true }}{{ end }}
 {{- if .Values.networkPolicy }}
-{{- $_ := set $special.kubernetes "protected_ports" (include "cilia.protectedPorts" . | fromJsonArray) }}
+{{- /* The kubernetes component creates the policy (services/kubernetes/definitions/own_policy.py). */}}
+{{- with .Values.ports }}{{ $_ := set $special.kubernetes "protected_ports" (list .nats .natsRoutes .issuer .etcd .etcdPeers) }}{{ end }}
 {{- end }}
 {{- with .Values.loadBalancer }}
 {{- $_ := set $special.kubernetes "service_forwarding" .mode }}
@@ -84,7 +79,7 @@
         "name" $name
         "resources" $service.resources
         "settings" (concat $defaults (list $.Values.settings $service.settings))
-        "probes" (include "cilia.probes" (list $ $service.port) | fromYaml)
+        "probes" (include "cilia.probes" $service.port | fromYaml)
         "certificates" (list (dict "volume" "tls" "path" "/tls" "component" $name))
       ) }}
     {{- end }}

@@ -12,25 +12,11 @@ import pytest
 from cilia.cli.commands.kubernetes.pods import COMPONENT_LABEL
 from cilia.contracts.servers import Servers
 
-POD_SPEC = {
-    "initContainers": [],
-    "containers": [{"name": "manager", "image": "cilia", "imagePullPolicy": "Never", "securityContext": {}}],
-    "tolerations": [{"key": "tolerated", "operator": "Exists"}],
-    "volumes": [],
-}
-ANNOTATIONS = {"cilia.io/cluster": "local", "cilia.io/members": "a=https://192.0.2.1:4380"}
-MANIFEST = "\n---\n".join(
-    json.dumps(
-        {"kind": kind, "metadata": {"name": name, "annotations": ANNOTATIONS}, "spec": {"template": {"spec": POD_SPEC}}}
-    )
-    for kind, name in (("Deployment", "cilia-server"), ("DaemonSet", "cilia-etcd"), ("DaemonSet", "cilia-proxy"))
-)
 
-
-def node(name: str, address: str, *labels: str) -> dict[str, Any]:
+def node(name: str, address: str) -> dict[str, Any]:
     addresses = [{"type": "Hostname", "address": name}, {"type": "InternalIP", "address": address}]
     return {
-        "metadata": {"name": name, "labels": dict.fromkeys(labels, "")},
+        "metadata": {"name": name},
         "spec": {"taints": []},
         "status": {"addresses": addresses, "conditions": []},
     }
@@ -57,9 +43,9 @@ def workload(component: str, kind: str = "Deployment", pods: int = 1, **status: 
 
 
 def pod(component: str, node_name: str, *, is_ready: bool = True, **variables: str) -> dict[str, Any]:
-    names = {"server": ("etcd", "manager"), "nats": ("issuer",)}.get(component, (component,))
+    names = {"server": ("etcd", "manager")}.get(component, (component,))
     environment = [{"name": key, "value": value} for key, value in variables.items()]
-    containers = [{"name": name, "image": "cilia", "env": environment} for name in names]
+    containers = [{"name": name, "env": environment} for name in names]
     status = {
         "conditions": [{"type": "Ready", "status": str(is_ready)}],
         "containerStatuses": [{"name": name, "started": True, "ready": is_ready} for name in names],
@@ -88,7 +74,6 @@ class Kubernetes:
     servers: Servers | None = None
     outputs: dict[str, object] = field(default_factory=dict)
     before_command: Callable[[list[str]], object] = len
-    has_kind: bool = False
     has_policy: bool = False
     is_clean: bool = False
     commands: list[list[str]] = field(default_factory=list)
@@ -119,11 +104,10 @@ class Kubernetes:
             values = json.loads(text) | dict([options["set"].split("=")] if "set" in options else [])
             values = {key: value for key, value in values.items() if value != "null"}
             if "output" in options:
-                return {"config": values, "manifest": MANIFEST}
+                return {"config": values}
             if "dry-run" in options:
                 return "kind: DaemonSet\n"
             self.values = values
-            self.has_policy = self.has_kind
         elif self.values is None:
             raise LookupError("Error: release: not found")
         elif words[0] == "uninstall":
@@ -145,24 +129,17 @@ class Kubernetes:
             case ["get", "pods"]:
                 wanted = options["selector"].partition(f"{COMPONENT_LABEL}=")[2]
                 return {"items": [each for each in self.pods if wanted in ("", *each["metadata"]["labels"].values())]}
-            case ["get", "daemonset/cilia-etcd"]:
-                return {"metadata": {"annotations": {"cilia.io/cluster": "local"}}}
             case ["get", "endpointslices"]:
                 endpoints = [{"addresses": ["192.0.2.9"]}, {"addresses": ["2001:db8::9"]}]
                 return {"items": [{"endpoints": endpoints, "ports": [{"port": 6443}]}, {"endpoints": None}]}
             case ["get", "servicecidrs"]:
                 return {"items": [{"spec": {"cidrs": ["10.96.0.0/16"]}}]}
-            case ["get", "service", "kubernetes"]:
-                return {"spec": {"clusterIP": "10.96.0.1", "ports": [{"port": 443}]}}
             case ["get", "secret", name] if name in self.secrets:
                 return {"data": self.secrets[name]}
             case ["get", "secret", name]:
                 raise LookupError(f'secrets "{name}" not found')
-            case ["get", policy] if "policies" in policy:
-                return policy if self.has_policy else ""
             case ["wait", name]:
                 self.has_policy |= name.endswith("/cilia-control-plane")
-                self.has_kind = True
             case ["rollout", "status", "daemonset/cilia-cleanup"]:
                 self.is_clean = bool(self.values and self.values["cleanup"])
             case ["delete", "secrets,configmaps,leases"]:

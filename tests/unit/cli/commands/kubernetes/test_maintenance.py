@@ -1,45 +1,25 @@
-"""Refusals of the maintenance commands. tests/kubernetes/scenarios runs them on a real cluster."""
+"""Refusals of the maintenance commands. tests/kubernetes/kubeadm runs them on a real cluster."""
 
 import asyncio
 from pathlib import Path
 
 import pytest
 
-from tests.unit.cli.commands.kubernetes.conftest import Kubernetes, node, pod
-from tests.unit.cli.commands.kubernetes.test_release import Cilia, control_plane
+from cilia.contracts.servers import Servers
+from tests.unit.cli.commands.kubernetes.conftest import Kubernetes, pod
+from tests.unit.cli.commands.kubernetes.test_release import Cilia
 from tests.unit.cli.commands.test_restore import save
-
-
-@pytest.mark.parametrize(
-    ("old", "ready", "new", "is_accepted"),
-    [
-        ("a", "a", "abc", True),
-        ("a", "a", "ba", False),
-        ("abc", "abc", "abd", True),
-        ("abc", "ab", "abd", True),
-        ("abc", "ac", "abd", False),
-        ("abc", "abc", "ab", False),
-    ],
-)
-def test_cilia_upgrade_stops_no_etcd_member_needed_for_quorum(
-    cilia: Cilia, kubernetes: Kubernetes, old: str, ready: str, new: str, is_accepted: bool
-) -> None:
-    kubernetes.nodes = [node(name, f"192.0.2.{ord(name)}") for name in "abcd"]
-    kubernetes.pods = [pod("etcd", name) for name in ready]
-    cilia("install", "--control-plane", ",".join(old))
-    run = cilia("upgrade", "--control-plane", ",".join(new))
-    assert (run.code, control_plane(kubernetes)) == ((0, new) if is_accepted else (2, old))
 
 
 @pytest.mark.parametrize(
     ("line", "message"),
     [
         ("ui", "no hubble pod is ready"),
-        ("backup", "no pod of cilia-nats is ready"),
+        ("backup", "no pod of cilia-server is ready"),
         ("backup --directory pki", "--directory pki: "),
         ("restore /no/such --yes", "/no/such: No such file"),
         ("restore db --name a", "--name a: this option needs --data-dir"),
-        ("restore db --data-dir /no/such --control-plane a", "--control-plane a: this option is only for Kubernetes"),
+        ("restore db --data-dir /no/such --timeout 5", "--timeout 5.0: this option is only for Kubernetes"),
         ("pki rotate", "--authority: required on Kubernetes"),
     ],
 )
@@ -51,18 +31,18 @@ def test_rejected_kubernetes_maintenance_command_changes_nothing(
     assert all("get" in command for command in kubernetes.commands)
 
 
-def test_kubernetes_restore_fails_without_confirmation_node_names_or_matching_backup(
+def test_kubernetes_restore_fails_without_confirmation_or_matching_backup(
     cilia: Cilia, kubernetes: Kubernetes, tmp_path: Path
 ) -> None:
     restore = ("--cluster", "k8s", "restore", str(asyncio.run(save(tmp_path, "cilia/v1/local-2/key"))))
     assert "pass --yes" in cilia(*restore).err
-    assert "--control-plane '': expected node names" in cilia(*restore, "--control-plane=").err
+    kubernetes.pods = [pod("server", "a", CILIA_CLUSTER="local")]
     assert "no data of the cluster 'local'" in cilia(*restore, "--yes").err
-    assert all("get" in command for command in kubernetes.commands)
+    assert "unpacked" not in str(kubernetes.commands)
 
 
 def test_empty_backup_download_leaves_no_file(cilia: Cilia, kubernetes: Kubernetes, tmp_path: Path) -> None:
-    kubernetes.pods = [pod("nats", "a")]
+    kubernetes.pods, kubernetes.servers = [pod("server", "a")], Servers(epoch="e", etcd=("a",))
     assert "incomplete" in cilia("--cluster", "k8s", "backup", "--file", str(tmp_path / "cilia.db")).err
     assert not list(tmp_path.glob("*cilia.db*"))
 

@@ -5,7 +5,7 @@ from pathlib import Path
 
 import pytest
 
-from cilia.cli.commands.kubernetes.objects import CONTROL_PLANE, TAINT
+from cilia.cli.commands.kubernetes.objects import TAINT
 from cilia.cli.commands.kubernetes.release import chart
 from tests.unit.cli.commands.fake_cluster import Run
 from tests.unit.cli.commands.kubernetes.conftest import Kubernetes, node
@@ -14,29 +14,26 @@ Cilia = Callable[..., Run]
 
 
 def control_plane(kubernetes: Kubernetes) -> str:
-    return "".join(each["name"] for each in (kubernetes.values or {}).get("controlPlane", ()))
+    """Return the names of the nodes to which the affinity restricts the control plane."""
+    affinity = (kubernetes.values or {}).get("affinity", {}).get("nodeAffinity", {})
+    terms = affinity.get("requiredDuringSchedulingIgnoredDuringExecution", {}).get("nodeSelectorTerms", ())
+    return "".join(name for term in terms for name in term["matchFields"][0]["values"])
 
 
-def test_cilia_install_passes_api_addresses_reachable_without_cni_to_chart(
+def test_cilia_install_passes_values_to_the_chart_and_waits_for_its_policy(
     cilia: Cilia, kubernetes: Kubernetes
 ) -> None:
-    """The API's Service address comes last, because it works only once Cilia runs."""
-    assert cilia("install", "--control-plane=a,b", "--set", "cluster=one").code == 0
-    assert kubernetes.values == {
-        "controlPlane": [{"name": "a", "address": "192.0.2.1"}, {"name": "b", "address": "192.0.2.2"}],
-        "apiServers": ["https://192.0.2.9:6443", "https://[2001:db8::9]:6443", "https://10.96.0.1:443"],
-        "serviceNetworks": ["10.96.0.0/16"],
-        "cluster": "one",
-    }
+    assert cilia("install", "--set", "cluster=one").code == 0
+    assert kubernetes.values == {"serviceNetworks": ["10.96.0.0/16"], "cluster": "one"}
     assert kubernetes.has_policy
     assert Path(chart(), "Chart.yaml").is_file()
 
 
 @pytest.mark.parametrize(("named", "chosen"), [("", ""), ("auto", ""), ("d", "d"), ("e,a,e", "ea")])
-def test_cilia_install_pins_the_control_plane_only_to_named_nodes(
+def test_cilia_install_restricts_the_control_plane_only_to_named_nodes(
     cilia: Cilia, kubernetes: Kubernetes, named: str, chosen: str
 ) -> None:
-    kubernetes.nodes = [node(name, "192.0.2.1", CONTROL_PLANE) for name in "edcba"]
+    kubernetes.nodes = [node(name, "192.0.2.1") for name in "edcba"]
     run = cilia("install", f"--control-plane={named}")
     assert (run.code, control_plane(kubernetes), "one replica" in run.err) == (0, chosen, len(chosen) == 1)
 
@@ -114,7 +111,7 @@ def test_missing_helm_binary_is_named_in_error(cilia: Cilia, monkeypatch: pytest
 def test_cilia_upgrade_completes_failed_install_keeping_its_helm_values(cilia: Cilia, kubernetes: Kubernetes) -> None:
     kubernetes.failures["wait"] = "timed out"
     assert (cilia("install", "--control-plane=a,b", "--set", "cluster=one").code, kubernetes.has_policy) == (1, False)
-    kubernetes.nodes.insert(0, node("0", "192.0.2.3", CONTROL_PLANE))
+    kubernetes.nodes.insert(0, node("0", "192.0.2.3"))
     assert cilia("upgrade", "--set", "replicas=1").code == 0
     assert (kubernetes.values or {}).items() >= {"cluster": "one", "replicas": "1"}.items()
     assert (control_plane(kubernetes), kubernetes.has_policy) == ("ab", True)

@@ -1,11 +1,8 @@
 """A client of etcd's Cluster API. It needs the etcd admin's certificate."""
 
-from collections.abc import AsyncIterator
-from contextlib import asynccontextmanager
 from dataclasses import dataclass
 from typing import Any
 
-from cilia.store.kvstore import EtcdConfig
 from cilia.store.kvstore.channel import Channel
 from cilia.store.kvstore.schema import message
 
@@ -49,16 +46,6 @@ class Membership:
     async def _call(self, name: str, **fields: object) -> Any:
         request = message(f"{name}Request")(**fields)
         return await self._channel.call(f"Cluster/{name}", request, f"{name}Response", idempotent=True)
-
-
-@asynccontextmanager
-async def connect_membership(config: EtcdConfig) -> AsyncIterator[Membership]:
-    """Connect to etcd for the block."""
-    channel = Channel(config)
-    try:
-        yield Membership(channel)
-    finally:
-        await channel.close()
 
 
 def _read_members(response: Any) -> list[EtcdMember]:
