@@ -39,7 +39,7 @@ from services.kubernetes.nodes.cordons import send_cordons
 from services.kubernetes.nodes.labels import wait_for_labels
 from services.kubernetes.nodes.subsystem import Nodes
 from services.kubernetes.recovery import report_import, report_lost_nodes
-from services.kubernetes.restarts.restarter import Restarter
+from services.kubernetes.restarts import Restarter
 from services.kubernetes.term import LeaderTask, while_leading
 from services.kubernetes.watches import Watches
 from services.kubernetes.workloads.subsystem import Workloads

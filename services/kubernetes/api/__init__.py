@@ -8,7 +8,6 @@ errors       request errors
 credentials  credentials from a kubeconfig or the pod's service account
 kubeconfig   the reader of a kubeconfig
 kubelet      the init container that finds the API server of the node's kubelet
-servers      the choice of a reachable server, and of the name in its certificate
 client       single requests, with failover, credential refresh and ``Retry-After``
 writer       write requests, sent only while this replica is the leader
 store        cache of one kind's objects, with change listeners; no I/O

@@ -6,9 +6,8 @@ Issuers keep all their state in the API server, so they need no leader election.
 
 ============  ====================================================================================
 certificates  decides when to renew a certificate, and issues the new one; no I/O
-secrets       the CAs, and the credentials of etcd, the components and the admin
+secrets       the CAs, and the credentials of the components and the admin
 members       the nodes that may have a certificate
-issuer        renews the Secrets and the pod's own certificates, and writes the users of NATS
-requests      handles a node's certificate request
+issuer        issues the pod's and the nodes' certificates, and writes the users of NATS
 ============  ====================================================================================
 """

@@ -7,9 +7,7 @@ status          loop that writes status and Events
 manifests       builds a gateway's Deployment, disruption budget, Service and slices; no I/O
 merging         merges such a manifest into the existing object; no I/O
 managed         watches and writes the objects of one such kind
-adoption        takes over the Service of a gateway from Cilium
-infrastructure  loop that keeps these objects for each gateway
-classes         loop that creates the classes ``cilium``
-subsystem       runs the loops on the leader
+infrastructure  loop that keeps these objects for each gateway, and takes over Cilium's Service
+subsystem       runs the loops on the leader, and creates the classes ``cilium``
 ==============  ===================================================================================
 """

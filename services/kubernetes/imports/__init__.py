@@ -11,9 +11,9 @@ sources       desired state: all watched Kubernetes objects, indexed by their ke
 inventory     actual state: the imported objects in etcd
 owners        sends requests to the policy and loadbalancer components
 importer      loop that sends the differences to an owner
-survey        loop that polls how many nodes enforce each policy
+enforcement   loop that polls how many nodes enforce each policy
 conditions    computes an object's desired status; no I/O
 status        loop that writes status and Events
-rounds        queue of keys that a loop processes in batches
+batch_queue   queue of keys that a loop processes in batches
 ============  =====================================================================================
 """

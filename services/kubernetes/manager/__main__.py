@@ -8,8 +8,7 @@ from cilia.runtime.diagnostics.health import serve_health
 from cilia.runtime.diagnostics.metrics import Metrics, add_process_metrics
 from cilia.runtime.process.lifecycle import Loop, run_service, stop_on_signals, supervise
 from services.kubernetes.api.client import connect_api
-from services.kubernetes.enrolment.issuer import Issuer
-from services.kubernetes.enrolment.requests import EnrolmentServer
+from services.kubernetes.enrolment.issuer import EnrolmentServer, Issuer
 from services.kubernetes.manager.config import Config
 from services.kubernetes.manager.context import Context
 from services.kubernetes.manager.leader import lead_when_elected

@@ -1,35 +1,113 @@
-"""Runs the leader's loops whenever this manager holds the Lease."""
+"""Elects the leading manager through a Kubernetes Lease, and runs the leader's loops."""
 
 import asyncio
 import logging
-from collections.abc import Iterable
+import time
+from contextlib import suppress
+from datetime import UTC, datetime
 from functools import partial
-from itertools import islice
 from typing import Final
 
+from cilia.contracts.installation import SECRET_LABELS
+from cilia.runtime.errors import Unavailable
 from cilia.runtime.process.lifecycle import Loop, supervise
 from services.kubernetes.api.client import Request
-from services.kubernetes.api.objects import Part
+from services.kubernetes.api.errors import Conflict
+from services.kubernetes.api.objects import Metadata, Part
+from services.kubernetes.api.resources import Resource
 from services.kubernetes.manager.contents import Contents
 from services.kubernetes.manager.context import Context, Inventory, reconcile
-from services.kubernetes.manager.lease import RENEW_SECONDS, Lease
 from services.kubernetes.manager.members import Members
-from services.kubernetes.manager.objects import (
-    COMPONENT_LABEL,
-    DEPLOYMENTS,
-    MERGE_PATCH,
-    REPLICA_SETS,
-    Deployment,
-    Node,
-    Pod,
-    ReplicaSet,
-)
 from services.kubernetes.manager.refresh import Refresher
+from services.kubernetes.manager.scaling import resume_rollouts, scale_deployments
 
 log = logging.getLogger(__name__)
 
 RESYNC_SECONDS: Final = 60.0
-DESIRED_REPLICAS: Final = "deployment.kubernetes.io/desired-replicas"
+LEASES: Final = Resource("coordination.k8s.io/v1", "Lease", "leases")
+LEASE_NAME: Final = "cilia-manager"
+LEASE_SECONDS: Final = 15
+RENEW_SECONDS: Final = 3.0
+
+
+class _Spec(Part, frozen=True):
+    holder_identity: str = ""
+
+
+class _Lease(Part, frozen=True):
+    metadata: Metadata = Metadata()
+    spec: _Spec = _Spec()
+
+
+class Lease:
+    """This manager's view of the Lease. Expiry is measured on the local clock.
+
+    Two leaders may overlap briefly. That is safe, because the record is written conditionally, and
+    etcd refuses a change of members that would cost its quorum.
+    """
+
+    def __init__(self, context: Context) -> None:
+        self._context = context
+        self._seen, self._changed_at = _Lease(), time.monotonic()
+
+    async def acquire(self) -> None:
+        """Wait until this manager holds the Lease."""
+        await self._context.pods.complete.wait()
+        while not await self._try_to_hold():  # noqa: ASYNC110 - an expiry has no event
+            await asyncio.sleep(RENEW_SECONDS)
+
+    async def hold(self) -> None:
+        """Renew the Lease, and return when it is lost."""
+        with suppress(TimeoutError):
+            async with asyncio.timeout(LEASE_SECONDS) as expiry:
+                while self._seen.spec.holder_identity == self._context.config.replica:
+                    await asyncio.sleep(RENEW_SECONDS)
+                    began = asyncio.get_running_loop().time()
+                    if await self._try_to_hold():
+                        expiry.reschedule(began + LEASE_SECONDS)
+
+    async def release(self) -> None:
+        """Let another manager lead at once."""
+        if self._seen.spec.holder_identity == self._context.config.replica:
+            with suppress(Unavailable, TimeoutError):
+                async with asyncio.timeout(1):
+                    await self._write("")
+
+    async def _try_to_hold(self) -> bool:
+        context, key = self._context, self._context.key(LEASE_NAME)
+        try:
+            found = await context.client.find(Request("GET", LEASES.path(key)), key, _Lease) or _Lease()
+            if found != self._seen:
+                self._seen, self._changed_at = found, time.monotonic()
+            if self._is_available():
+                await self._write(context.config.replica)
+                return True
+        except Conflict:
+            pass
+        except Unavailable as error:
+            log.warning("failed to read or renew the Lease %s, will retry: %s", LEASE_NAME, error)
+        return False
+
+    def _is_available(self) -> bool:
+        name, age_seconds = self._seen.spec.holder_identity, time.monotonic() - self._changed_at
+        if name in ("", self._context.config.replica) or age_seconds > LEASE_SECONDS:
+            return True
+        # If Kubernetes has given up the holder's pod, a rebuild need not wait for the expiry. After
+        # a partition this manager may not know a live holder yet, so that one gets time to renew.
+        holder, own = self._context.pod(name), self._context.pod(self._context.config.replica)
+        return bool(own and own.is_staying) and (not holder.is_staying if holder else age_seconds > 2 * RENEW_SECONDS)
+
+    async def _write(self, holder: str) -> None:
+        version, now = self._seen.metadata.resource_version, f"{datetime.now(UTC):%Y-%m-%dT%H:%M:%S.%fZ}"
+        body = {
+            "apiVersion": LEASES.api_version,
+            "kind": LEASES.kind,
+            "metadata": {"name": LEASE_NAME, "labels": SECRET_LABELS, "resourceVersion": version},
+            "spec": {"holderIdentity": holder, "leaseDurationSeconds": LEASE_SECONDS, "renewTime": now},
+        }
+        method, name = ("PUT", LEASE_NAME) if version else ("POST", "")
+        request = Request(method, LEASES.path(self._context.key(name)), body=body)
+        self._seen = await self._context.client.call(request, _Lease)
 
 
 async def lead_when_elected(context: Context) -> None:
@@ -73,71 +151,3 @@ async def _lead(context: Context, lease: Lease) -> None:
     ):
         loops[purpose] = partial(reconcile, purpose, step, RESYNC_SECONDS, *watches)
     await supervise(loops, stop=ended)
-
-
-# Resumes the rollouts that Kubernetes stalls after the manager has scaled a Deployment down.
-#
-# If a Deployment shrinks during a rollout, its only active ReplicaSet can already have the new
-# size, but still name the old size in an annotation. Kubernetes then believes forever that it is
-# scaling, and rolls out no further change. Kubernetes 1.34 has this bug.
-
-
-def find_stalled(deployment: Deployment, replica_sets: Iterable[ReplicaSet]) -> ReplicaSet | None:
-    """Return the ReplicaSet whose annotation stalls a Deployment that the manager scales."""
-    component, replicas = deployment.metadata.labels.get(COMPONENT_LABEL), deployment.spec.replicas
-    own = (each for each in replica_sets if each.metadata.labels.get(COMPONENT_LABEL) == component)
-    active = [each for each in own if each.spec.replicas]
-    if not deployment.max_replicas or [each.spec.replicas for each in active] != [replicas]:
-        return None
-    return None if active[0].metadata.annotations.get(DESIRED_REPLICAS) in (None, str(replicas)) else active[0]
-
-
-async def resume_rollouts(context: Context, inventory: Inventory) -> None:
-    """Make one pass."""
-    for deployment in list(inventory.deployments.objects.values()):
-        if stalled := find_stalled(deployment, inventory.replica_sets.objects.values()):
-            path = REPLICA_SETS.path(context.key(stalled.metadata.name))
-            body = {"metadata": {"annotations": {DESIRED_REPLICAS: str(deployment.spec.replicas)}}}
-            await context.client.call(Request("PATCH", path, body=body, content_type=MERGE_PATCH), Part)
-            log.info("corrected the annotation %s of the ReplicaSet %s", DESIRED_REPLICAS, stalled.metadata.name)
-
-
-# Fits the replicas of Cilia's Deployments to the nodes, and moves them off unreachable nodes.
-#
-# A node has room for one replica of each, because they use its ports. A surplus replica would stay
-# Pending, fail ``helm --wait``, and make an autoscaler add nodes.
-
-
-def wanted_replicas(deployment: Deployment, nodes: Iterable[Node], pods: Iterable[Pod]) -> int:
-    """Return the number of replicas that can run. A cordoned node keeps the one that it has."""
-    component, spec = deployment.metadata.labels.get(COMPONENT_LABEL), deployment.spec.template.spec
-    own = (each for each in pods if each.component == component and each.is_staying)
-    # A pod of an older template may be on a node that the current template does not select.
-    used = {
-        each.spec.node_name
-        for each in own
-        if (each.spec.node_selector, each.spec.affinity) == (spec.node_selector, spec.affinity)
-    }
-    usable = (each for each in nodes if not each.is_unreachable and (each.metadata.name in used or spec.fits(each)))
-    return max(1, len(list(islice(usable, deployment.max_replicas))))
-
-
-async def scale_deployments(context: Context, inventory: Inventory) -> None:
-    """Make one pass. It changes nothing while Kubernetes is wrong about this manager's own node."""
-    own = context.pod(context.config.replica)
-    if inventory.nodes.problem or not (own and inventory.is_reachable(own.spec.node_name)):
-        return
-    pods = list(context.pods.objects.values())
-    for key, deployment in list(inventory.deployments.objects.items()):
-        if not (deployment.max_replicas and deployment.spec.replicas):  # only an admin scales to 0
-            continue
-        replicas = wanted_replicas(deployment, inventory.nodes.objects.values(), pods)
-        if replicas != deployment.spec.replicas:
-            path, body = DEPLOYMENTS.path(key, "scale"), {"spec": {"replicas": replicas}}
-            await context.client.call(Request("PATCH", path, body=body, content_type=MERGE_PATCH), Part)
-            log.info("scaled %s to %d replicas", deployment.metadata.name, replicas)
-        # Kubernetes evicts from one node in ten seconds, and from none if most nodes are down.
-        for pod in pods:
-            is_own = pod.component == deployment.metadata.labels.get(COMPONENT_LABEL)
-            if is_own and pod.is_running and not inventory.is_reachable(pod.spec.node_name):
-                await context.delete_pod(pod, f"its node {pod.spec.node_name} is unreachable or deleted")

@@ -16,12 +16,12 @@ import msgspec
 from cilia.contracts.installation import SECRET_LABELS
 from cilia.contracts.saved_state import Reached
 from cilia.contracts.servers import SERVERS_CONFIG_MAP, SERVERS_FILE, Servers
-from cilia.runtime.errors import Unavailable
+from cilia.runtime.errors import Failure, Unavailable
+from cilia.store.kvstore import KvstoreError
 from services.kubernetes.api.client import Client, Request
 from services.kubernetes.api.errors import LeadershipLost
 from services.kubernetes.api.objects import Metadata, Object
 from services.kubernetes.api.resources import SECRETS, Resource
-from services.kubernetes.saved.errors import CopyDamaged
 from services.kubernetes.saved.pages import Entry, merge, pack, unpack
 
 HEAD: Final = "cilia-saved"
@@ -194,3 +194,17 @@ def _read_head(items: Mapping[str, bytes]) -> _Head:
     if _digest(items.get("head", b"")) != items.get("sha256"):
         raise CopyDamaged(f"the Secret {HEAD} is damaged")
     return msgspec.msgpack.decode(items["head"], type=_Head)
+
+
+class CopyDamaged(Failure):
+    """The Secrets do not contain a complete copy that this release can read."""
+
+
+class EtcdEmptied(KvstoreError):
+    """etcd has lost its keys within an epoch, so its contents must not replace the saved state."""
+
+    def __init__(self) -> None:
+        super().__init__(
+            "etcd has lost its keys, so the saved state stays as it is; "
+            "restore a backup, or delete the Secret cilia-saved to save what etcd has"
+        )

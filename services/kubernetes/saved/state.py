@@ -1,25 +1,48 @@
 """Copies etcd's irreplaceable keys to Secrets, and fills a new etcd from them."""
 
+import asyncio
 import logging
-from contextlib import suppress
+from collections.abc import Iterable, Iterator
+from contextlib import aclosing, suppress
+from typing import Final
 
 import msgspec
 
 from cilia.contracts.keys import Keys
-from cilia.contracts.saved_state import DAMAGED, problem_key, reached_key
+from cilia.contracts.principals import ELECTED
+from cilia.contracts.saved_state import DAMAGED, UNSAVED, problem_key, reached_key, request_key
+from cilia.runtime.concurrency.notify import Wakeup
 from cilia.runtime.errors import Unavailable
-from cilia.store.kvstore import Etcd, KvstoreError, Op, Txn, absent, put
-from cilia.store.replica.marks import Step, put_mark
+from cilia.store.kvstore import (
+    Changes,
+    Etcd,
+    Event,
+    KvstoreError,
+    Op,
+    Reset,
+    Txn,
+    absent,
+    delete,
+    present,
+    put,
+    replicate,
+)
+from cilia.store.replica.marks import Marks, Step, put_mark
 from services.kubernetes.api.client import Client
 from services.kubernetes.api.errors import Conflict, LeadershipLost
-from services.kubernetes.saved.errors import CopyDamaged, EtcdEmptied
-from services.kubernetes.saved.pages import batches
-from services.kubernetes.saved.saver import MARK_WRITER, Saver
-from services.kubernetes.saved.secrets import SecretCopy
+from services.kubernetes.saved.choice import SavedKeys, Saving
+from services.kubernetes.saved.pages import Entry, batches, pack
+from services.kubernetes.saved.secrets import CopyDamaged, EtcdEmptied, SecretCopy
 
 __all__ = ["EtcdEmptied", "SavedState"]
 
 log = logging.getLogger(__name__)
+MIN_BATCH_SECONDS: Final = 1.0
+BYTES_PER_SECOND: Final = 50_000
+"""Rate at which batched changes may rewrite the head Secret."""
+VERIFY_SECONDS: Final = 600.0
+"""Interval of the check that the Secrets are intact."""
+MARK_WRITER: Final = "manager"
 
 
 class SavedState:
@@ -73,3 +96,106 @@ class SavedState:
             await etcd.txn(Txn(is_unfilled, [put(key, value or b"") for key, value in batch]))
         await etcd.txn(Txn(is_unfilled, [*last, put(reached_key(keys), msgspec.json.encode(copy.reached))]))
         return records is not None
+
+
+class Saver:
+    """Keeps a claimed copy current. One loop collects whole revisions, and another saves them."""
+
+    def __init__(self, etcd: Etcd, copy: SecretCopy, cluster: str) -> None:
+        self._etcd, self._copy, self._keys, self._choice = etcd, copy, Keys(cluster), SavedKeys(cluster)
+        self._requests = tuple(request_key(self._keys, each) for each in ELECTED)
+        self._hashes: dict[int, int] = {}
+        """Hashes of the saved keys and their values, which take less memory than the records."""
+        self._snapshot: list[bytes] | None = None
+        self._pending: dict[str, bytes | None] = {}
+        self._marks, self._revision = Marks(self._keys), 0
+        self._changed, self._urgent = Wakeup(), Wakeup()
+
+    async def run(self) -> None:
+        """Run until cancelled, or until etcd or the API server fails."""
+        try:
+            async with asyncio.TaskGroup() as group:
+                group.create_task(self._follow())
+                group.create_task(self._save_when_due())
+        except ExceptionGroup as errors:
+            raise errors.exceptions[0] from None
+
+    async def _follow(self) -> None:
+        prefixes = (*self._choice.prefixes, *self._requests, self._keys.histories, reached_key(self._keys))
+        async with aclosing(replicate(self._etcd, "cilia/", prefixes)) as steps:
+            async for step in steps:
+                is_urgent = await self._reset(step) if isinstance(step, Reset) else self._collect(step)
+                self._revision = step.revision
+                if is_urgent:
+                    self._urgent.set()
+                if is_urgent or self._pending:
+                    self._changed.set()
+                del step  # a snapshot is large
+
+    async def _reset(self, step: Reset) -> bool:
+        if not any(step.below(reached_key(self._keys))):
+            raise EtcdEmptied
+        self._hashes.clear()
+        self._snapshot = await asyncio.to_thread(pack, self._differences(step.events))
+        self._pending, self._marks = {}, Marks(self._keys, step.below(self._keys.histories))
+        return True
+
+    def _collect(self, step: Changes) -> bool:
+        """Note the changes of a step. Return True if they must be saved at once."""
+        keys = self._keys
+        if any(each.removed and each.key == reached_key(keys) for each in step.events):
+            raise EtcdEmptied
+        if marks := {e.key: None if e.removed else e.record for e in step.events if e.key.startswith(keys.histories)}:
+            self._marks = Marks(keys, filter(None, (self._marks.records | marks).values()))
+        changes = dict(self._differences(step.events))
+        self._pending |= changes
+        is_requested = bool(marks) or any(each.key in self._requests for each in step.events)
+        return is_requested or any(self._choice.saving_of(key, b"") is Saving.AT_ONCE for key in changes)
+
+    def _differences(self, events: Iterable[Event]) -> Iterator[Entry]:
+        for event in events:
+            key, value = event.key, event.record.value
+            if event.removed or self._choice.saving_of(key, value) is Saving.NEVER:
+                if self._hashes.pop(hash(key), None) is not None:
+                    yield key, None
+            elif self._hashes.get(hash(key)) != hash(value):
+                self._hashes[hash(key)] = hash(value)
+                yield key, value
+
+    async def _save_when_due(self) -> None:
+        clock = asyncio.get_running_loop().time
+        save_at, verify_at = clock(), clock() + VERIFY_SECONDS
+        while True:
+            if is_changed := await self._changed.wait(max(0.0, verify_at - clock())):
+                await self._urgent.wait(max(0.0, save_at - clock()))
+            if DAMAGED in self._marks.sources:  # a further rebuild must find the damage too
+                verify_at = clock() + VERIFY_SECONDS
+                continue
+            if is_changed and (size := await self._save()):
+                save_at = clock() + max(MIN_BATCH_SECONDS, size / BYTES_PER_SECOND)
+            if clock() >= verify_at:
+                await self._copy.verify()
+                verify_at = clock() + VERIFY_SECONDS
+
+    async def _save(self) -> int:
+        """Save the collected changes, and tell the components. Return the bytes of the head."""
+        keys, copy, marks, size = self._keys, self._copy, self._marks, 0
+        snapshot, changes, self._snapshot, self._pending = self._snapshot, self._pending, None, {}
+        reached = copy.reached.advanced(self._etcd.seen_cluster_id, self._revision)
+        covered = [each for each in marks.sources if each.startswith(UNSAVED) and reached.covers(each)]
+        if snapshot is not None:
+            copy.begin(snapshot)
+        if snapshot is not None or changes or not all(map(copy.reached.covers, covered)):
+            size = await copy.save(changes, reached)
+        writes = (put(reached_key(keys), msgspec.json.encode(reached)), delete(problem_key(keys)))
+        await self._etcd.txn(Txn((present(reached_key(keys)),), writes))
+        for source in covered:
+            await self._settle(marks, source)
+        return size
+
+    async def _settle(self, marks: Marks, source: str) -> None:
+        """Remove a source. In a recovery, mark it as read, because the agents still report it."""
+        if not marks.is_before(Step.RELEASED):
+            await self._etcd.delete_many([key for key in marks.records if key.endswith(f"/{source}")])
+        elif not marks.has(Step.READ, source):
+            await self._etcd.txn(Txn((), (put_mark(self._keys, MARK_WRITER, marks.history, Step.READ, source),)))

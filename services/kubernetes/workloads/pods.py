@@ -6,7 +6,9 @@ one copy of their labels in memory.
 """
 
 import logging
+import re
 import sys
+from collections.abc import Iterable, Mapping
 from functools import lru_cache
 from typing import Final, TypeVar
 
@@ -16,12 +18,11 @@ from msgspec import Raw, Struct
 from cilia.contracts.gateways import GATEWAY_ANNOTATION
 from cilia.contracts.ids import NamedPort, NodeName
 from cilia.contracts.labels import is_platform_key
-from cilia.contracts.names import node_name
+from cilia.contracts.names import is_owner, node_name
 from cilia.contracts.pod_pools import ANNOTATIONS, NO_CHOICE, PoolChoice
 from cilia.contracts.workloads import DELEGATION_ANNOTATION, ROUTER_ANNOTATION, Pairs
 from services.kubernetes.annotations import warn_of_annotations
 from services.kubernetes.api.objects import Part
-from services.kubernetes.workloads.owners import OwnerReference, owner_of
 
 log = logging.getLogger(__name__)
 
@@ -35,6 +36,43 @@ _READ: Final = {
     "Pod": (*ANNOTATIONS, GATEWAY_ANNOTATION, ROUTER_ANNOTATION),
     "Namespace": (*ANNOTATIONS, GATEWAY_ANNOTATION, DELEGATION_ANNOTATION),
 }
+_SCHEDULED_JOB: Final = re.compile(r"(.+)-[0-9]{8,10}")
+"""A CronJob appends the scheduled time to the names of its Jobs."""
+
+
+# Finds the workload that a pod belongs to, such as a Deployment, by Cilium's rules.
+#
+# The owner of a pod's ReplicaSet or Job is inferred from naming conventions, so ReplicaSets and
+# Jobs need not be watched.
+
+
+class OwnerReference(Part, frozen=True):
+    """An item of ``metadata.ownerReferences``."""
+
+    kind: str = ""
+    name: str = ""
+    controller: bool | None = None
+
+
+def owner_of(pod: str, references: Iterable[OwnerReference], labels: Mapping[str, str]) -> str:
+    """Return ``Kind/name`` of a pod's workload. A bare or static pod is its own workload.
+
+    Kubernetes accepts any text in a reference. A pod with an invalid one counts as bare, so that it
+    still gets a network.
+    """
+    controllers = (_workload(each, labels) for each in references if each.controller and each.kind != "Node")
+    return next(filter(is_owner, (*controllers, f"Pod/{pod}")), "")
+
+
+def _workload(controller: OwnerReference, labels: Mapping[str, str]) -> str:
+    kind, name = controller.kind, controller.name
+    if kind == "ReplicaSet" and name.endswith(suffix := f"-{labels.get('pod-template-hash', '')}"):
+        return f"Deployment/{name.removesuffix(suffix)}"
+    if kind == "ReplicationController" and (config := labels.get("deploymentconfig")):
+        return f"DeploymentConfig/{config}"
+    if kind == "Job" and (scheduled := _SCHEDULED_JOB.fullmatch(name)):
+        return f"CronJob/{scheduled[1]}"
+    return f"{kind}/{name}"
 
 
 class Pod(Struct, frozen=True, gc=False):

@@ -9,7 +9,7 @@ from cilia.cli.commands.kubernetes.programs import NAMESPACE
 from cilia.contracts.keys import Keys
 from cilia.contracts.servers import SERVERS_CONFIG_MAP
 from cilia.runtime.errors import Unavailable
-from services.kubernetes.manager.leader import DESIRED_REPLICAS
+from services.kubernetes.manager.scaling import DESIRED_REPLICAS
 from tests.kubernetes.installation.pods import Installation
 
 SAVED, UNSAVED = Keys("local").encryption, Keys("local").flow_summary

@@ -5,7 +5,7 @@ from collections.abc import Iterator
 import pytest
 
 from laboratory.kubernetes.node import Node
-from services.kubernetes.manager.leader import DESIRED_REPLICAS
+from services.kubernetes.manager.scaling import DESIRED_REPLICAS
 from tests.kubernetes.images import load_images
 from tests.kubernetes.kubeadm.site import Site, poll
 from tests.kubernetes.scenarios.installation import COMPONENT

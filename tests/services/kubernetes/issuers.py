@@ -21,8 +21,7 @@ from laboratory.wait import wait_until
 from services.kubernetes.api.client import connect_api
 from services.kubernetes.api.config import ApiConfig
 from services.kubernetes.enrolment.config import Config
-from services.kubernetes.enrolment.issuer import Issuer
-from services.kubernetes.enrolment.requests import EnrolmentServer
+from services.kubernetes.enrolment.issuer import EnrolmentServer, Issuer
 from tests.fakes.clock import end
 
 NAMESPACE = "cilia-system"

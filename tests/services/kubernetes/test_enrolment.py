@@ -30,7 +30,7 @@ from laboratory.kubernetes.fake_api.server import Call, FakeApiServer
 from laboratory.wait import wait_until
 from services.agent.base.config import Config as AgentConfig
 from services.agent.features.enrolment import EnrolmentSubsystem
-from services.kubernetes.enrolment.requests import NODE_NAME
+from services.kubernetes.enrolment.issuer import NODE_NAME
 from tests.fakes.clock import end
 from tests.services.kubernetes.issuers import NAMESPACE, RunningIssuer, running_issuer
 

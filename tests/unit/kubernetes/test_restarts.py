@@ -16,7 +16,7 @@ from services.kubernetes.api.resources import NODES, PODS
 from services.kubernetes.api.writer import Writer
 from services.kubernetes.config import UnmanagedPodsConfig
 from services.kubernetes.node import read_node
-from services.kubernetes.restarts.restarter import Restarter
+from services.kubernetes.restarts import Restarter
 from services.kubernetes.watches import Watches
 from services.kubernetes.workloads.pods import read_pod
 from tests.unit.agent.loops import running

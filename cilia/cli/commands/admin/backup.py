@@ -10,9 +10,9 @@ from pathlib import Path
 
 from cilia.cli.commands.admin.protections import describe_needed_keys, read_state
 from cilia.cli.commands.arguments import Parsers, leaf_command
-from cilia.cli.commands.kubernetes.backup import download_snapshot
 from cilia.cli.commands.kubernetes.choice import cluster_named, cluster_options, is_kubernetes
 from cilia.cli.commands.kubernetes.programs import programs_for
+from cilia.cli.commands.kubernetes.snapshots import download_snapshot
 from cilia.cli.commands.output import hint_if_slow, inform
 from cilia.cli.localcluster.discovery import credentials_directory, find_cluster
 from cilia.contracts.principals import Role

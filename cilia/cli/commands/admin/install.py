@@ -7,10 +7,9 @@ from typing import Any, Final
 from cilia.cli.commands.arguments import Parsers, leaf_command
 from cilia.cli.commands.kubernetes.choice import cluster_named
 from cilia.cli.commands.kubernetes.objects import EndpointSlice, Items, Node, ServiceCidr, ports_on_nodes
-from cilia.cli.commands.kubernetes.ownership import own_values
 from cilia.cli.commands.kubernetes.placement import choose_nodes, require_ipv4, restrict_affinity
 from cilia.cli.commands.kubernetes.programs import ProgramFailed, Programs, programs_for
-from cilia.cli.commands.kubernetes.release import add_options, roll_out
+from cilia.cli.commands.kubernetes.release import add_options, own_values, roll_out
 from cilia.cli.commands.output import inform
 from cilia.runtime.errors import Failure
 

@@ -1,8 +1,8 @@
 """``cilia restore``: recreates etcd's data directory from a backup, while etcd is stopped.
 
 On Kubernetes the command starts a new etcd from the backup
-(:mod:`cilia.cli.commands.kubernetes.restore`). Cilia's components can keep running. They detect the
-restore, and treat later etcd revisions as unrelated to earlier ones
+(:mod:`cilia.cli.commands.kubernetes.snapshots`). Cilia's components can keep running. They detect
+the restore, and treat later etcd revisions as unrelated to earlier ones
 (:mod:`cilia.store.kvstore.history`).
 """
 
@@ -20,11 +20,10 @@ from typing import Final
 
 from cilia.cli.commands.admin.protections import ProtectionState, describe_needed_keys, describe_weakening, read_state
 from cilia.cli.commands.arguments import Parsers, add_dry_run, add_seconds, leaf_command
-from cilia.cli.commands.kubernetes.backup import download_snapshot
 from cilia.cli.commands.kubernetes.choice import cluster_named, is_kubernetes
 from cilia.cli.commands.kubernetes.placement import refuse_pinned
 from cilia.cli.commands.kubernetes.programs import Deadline, Programs, programs_for
-from cilia.cli.commands.kubernetes.restore import restore_snapshot
+from cilia.cli.commands.kubernetes.snapshots import download_snapshot, restore_snapshot
 from cilia.cli.commands.kubernetes.workloads import find_workloads
 from cilia.cli.commands.output import hint_if_slow, inform, warn
 from cilia.runtime.errors import BadInput, Failure

@@ -14,10 +14,9 @@ from cilia.cli.commands.arguments import Parsers, add_seconds, leaf_command
 from cilia.cli.commands.kubernetes.choice import cluster_named
 from cilia.cli.commands.kubernetes.diagnosis import describe_unready
 from cilia.cli.commands.kubernetes.objects import Items, Node, without_condition, without_taint
-from cilia.cli.commands.kubernetes.ownership import HOW_TO_REMOVE, own_values
 from cilia.cli.commands.kubernetes.pods import ALL_COMPONENTS, Pod, find_pods
 from cilia.cli.commands.kubernetes.programs import Deadline, ProgramFailed, Programs, programs_for
-from cilia.cli.commands.kubernetes.release import DNS_DAEMONSET, RELEASE, Values, put_release
+from cilia.cli.commands.kubernetes.release import DNS_DAEMONSET, HOW_TO_REMOVE, RELEASE, Values, own_values, put_release
 from cilia.cli.commands.kubernetes.servers import ISSUED_OBJECTS
 from cilia.cli.commands.output import inform, warn
 from cilia.client.formatting import join_few

@@ -6,13 +6,13 @@ from collections.abc import Sequence
 from cilia.cli.commands.arguments import Parsers, leaf_command
 from cilia.cli.commands.kubernetes.choice import cluster_named
 from cilia.cli.commands.kubernetes.objects import Items, Node
-from cilia.cli.commands.kubernetes.ownership import own_values
 from cilia.cli.commands.kubernetes.placement import StillPinned, choose_nodes, refuse_pinned, restrict_affinity
 from cilia.cli.commands.kubernetes.programs import programs_for
 from cilia.cli.commands.kubernetes.release import (
     NotInstalled,
     Values,
     add_options,
+    own_values,
     preview_values,
     roll_out,
     value_options,

@@ -1,4 +1,8 @@
-"""Shared code of ``cilia install`` and ``cilia upgrade``: their options, and running Helm."""
+"""Reads and changes the Helm release, for ``cilia install``, ``upgrade`` and ``uninstall``.
+
+An installation that another tool manages is refused. ``helm template`` and Argo CD store no Helm
+release, so the installation's values are unknown. Flux stores one, but would undo the change.
+"""
 
 import argparse
 import json
@@ -12,7 +16,7 @@ from cilia.cli.commands.arguments import add_repeatable, add_seconds
 from cilia.cli.commands.grammar import DRY_RUNS
 from cilia.cli.commands.kubernetes.programs import Deadline, ProgramFailed, Programs
 from cilia.cli.commands.kubernetes.rollout import is_awaited, is_control_plane, wait_for_rollout
-from cilia.cli.commands.kubernetes.workloads import find_workloads
+from cilia.cli.commands.kubernetes.workloads import Workload, find_workloads
 from cilia.cli.commands.output import inform, warn
 from cilia.runtime.errors import Failure
 
@@ -24,6 +28,18 @@ CRD_WAIT_OPTION: Final = "--for=jsonpath={.status.acceptedNames.kind}=CiliumClus
 """Waits until the CRD has conditions. Before that, ``kubectl wait --for=condition`` fails."""
 
 Values = Mapping[str, Any]
+HOW_TO_CHANGE: Final = "Change the chart or its values there, and apply the result with pruning"
+HOW_TO_REMOVE: Final = (
+    "Set the value cleanup=true there, apply the result with pruning, wait until the DaemonSet cilia-cleanup "
+    "is ready, delete the installation there, and run this command again"
+)
+_OWNER_MARKS: Final = {
+    "helm.toolkit.fluxcd.io/name": "the Flux HelmRelease",
+    "kustomize.toolkit.fluxcd.io/name": "the Flux Kustomization",
+    "argocd.argoproj.io/tracking-id": "the Argo CD application",
+    "argocd.argoproj.io/instance": "the Argo CD application",
+}
+"""Labels and annotations whose value begins with the owner's name."""
 
 
 class NotInstalled(Failure):
@@ -129,3 +145,45 @@ def roll_out(programs: Programs, values: Values, arguments: argparse.Namespace) 
             warn(f"{each.metadata.name} has the update strategy OnDelete: delete its old pods to update them")
     context = f":{programs.context}" if programs.context else ""
     inform(f"done; check it with 'cilia --cluster k8s{context} status'")
+
+
+class ManagedElsewhere(Failure):
+    """Another tool manages the installation."""
+
+    def __init__(self, owner: str, advice: str) -> None:
+        super().__init__(f"nothing was changed, because Cilia is managed by {owner}. {advice} (docs/guides/gitops.md)")
+
+
+class OtherNamespace(Failure):
+    """Cilia is installed in another namespace than the selected one."""
+
+    def __init__(self, selected: str, found: str) -> None:
+        super().__init__(
+            f"nothing was changed, because Cilia runs in namespace {found}, not in {selected}; "
+            f"set CILIA_NAMESPACE={found}"
+        )
+
+
+def own_values(programs: Programs, advice: str = HOW_TO_CHANGE) -> Values | None:
+    """Return the values of the release that ``cilia`` may change; None if Cilia is not installed.
+
+    Raises:
+        ManagedElsewhere, OtherNamespace: Cilia runs, but not as that release.
+    """
+    values = installed_values(programs)
+    for workload in find_workloads(programs, *(["--all-namespaces"] if values is None else [])):
+        if workload.metadata.namespace != programs.namespace:
+            raise OtherNamespace(programs.namespace, workload.metadata.namespace)
+        if owner := _find_owner(workload, has_release=values is not None):
+            raise ManagedElsewhere(owner, advice)
+    return values
+
+
+def _find_owner(workload: Workload, *, has_release: bool) -> str:
+    marks = workload.metadata.labels | workload.metadata.annotations
+    for key, owner in _OWNER_MARKS.items():
+        if key in marks:
+            return f"{owner} {marks[key].partition(':')[0]!r}"
+    if (release := marks.get("meta.helm.sh/release-name", RELEASE)) != RELEASE:
+        return f"the Helm release {release!r}"
+    return "" if has_release else "a tool that applies rendered manifests, such as kubectl or Argo CD"

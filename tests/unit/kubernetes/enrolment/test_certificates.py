@@ -12,8 +12,8 @@ from cilia.contracts.principals import Principal, Role
 from cilia.runtime.net.tls import CERTIFICATE
 from cilia.runtime.pki.authority import CA_LIFETIME, LIFETIME, make_authority, read_certificate
 from services.kubernetes.enrolment.certificates import Files, Signer
+from services.kubernetes.enrolment.issuer import AUDIENCE, NODE_NAME, TokenReviewStatus, User, node_of
 from services.kubernetes.enrolment.members import Member, nodes_by_principal
-from services.kubernetes.enrolment.requests import AUDIENCE, NODE_NAME, TokenReviewStatus, User, node_of
 
 NOW = datetime(2030, 1, 1, tzinfo=UTC)
 DAY = timedelta(days=1)

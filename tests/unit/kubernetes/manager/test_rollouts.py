@@ -3,8 +3,8 @@
 import msgspec
 import pytest
 
-from services.kubernetes.manager.leader import DESIRED_REPLICAS, find_stalled
 from services.kubernetes.manager.objects import COMPONENT_LABEL, MAX_REPLICAS_ANNOTATION, Deployment, ReplicaSet
+from services.kubernetes.manager.scaling import DESIRED_REPLICAS, find_stalled
 
 
 def described(kind, name, replicas, annotations, component="server"):

@@ -3,8 +3,8 @@
 import msgspec
 import pytest
 
-from services.kubernetes.manager.leader import wanted_replicas
 from services.kubernetes.manager.objects import COMPONENT_LABEL, MAX_REPLICAS_ANNOTATION, Deployment, Node, Pod
+from services.kubernetes.manager.scaling import wanted_replicas
 
 METADATA = {"name": "x", "labels": {COMPONENT_LABEL: "server"}, "annotations": {MAX_REPLICAS_ANNOTATION: "4"}}
 

@@ -26,7 +26,7 @@ from laboratory.kubernetes.fake_api.server import Call, FakeApiServer
 from laboratory.wait import wait_until
 from services.kubernetes.api.client import Client, connect_api
 from services.kubernetes.api.config import ApiConfig
-from services.kubernetes.saved import saver, secrets
+from services.kubernetes.saved import secrets, state
 from services.kubernetes.saved.choice import SavedKeys
 from services.kubernetes.saved.state import EtcdEmptied, SavedState
 from tests.fakes.clock import end
@@ -224,7 +224,7 @@ async def test_damaged_copy_is_awaited_and_kept_until_an_admin_skips_it(
 async def test_deleted_part_is_noticed_and_written_again(
     manager: Manager, etcd: Epoch, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(saver, "VERIFY_SECONDS", 0.02)
+    monkeypatch.setattr(state, "VERIFY_SECONDS", 0.02)
     task = await manager.start(etcd)
     manager.api.delete("Secret", "cilia/cilia-saved-a0")
     with pytest.raises(Unavailable, match="cilia-saved-a0"):
@@ -237,7 +237,7 @@ async def test_deleted_part_is_noticed_and_written_again(
 async def test_churn_costs_no_request_for_unsaved_keys_and_one_for_identities(
     manager: Manager, etcd: Epoch, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(saver, "MIN_BATCH_SECONDS", 300)
+    monkeypatch.setattr(state, "MIN_BATCH_SECONDS", 300)
     async with manager.saving(etcd):
         manager.api.calls.clear()
         for key in (KEYS.endpoints + "node1/1", KEYS.services + "EndpointSlice/shop/web"):

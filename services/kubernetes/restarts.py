@@ -1,5 +1,7 @@
 """Evicts unmanaged pods one at a time, on the leader.
 
+Such a pod started before Cilia, and so uses another network or none.
+
 Only a node's own agent can declare a pod unmanaged, because an endpoint's row is also missing while
 etcd recovers or the agent is absent. A node without such pods is not asked again in this term.
 """
@@ -26,8 +28,7 @@ from services.kubernetes.api.store import Store
 from services.kubernetes.config import UnmanagedPodsConfig
 from services.kubernetes.node import Node
 from services.kubernetes.term import Term
-from services.kubernetes.workloads.owners import OwnerReference
-from services.kubernetes.workloads.pods import Pod
+from services.kubernetes.workloads.pods import OwnerReference, Pod
 
 log = logging.getLogger(__name__)
 

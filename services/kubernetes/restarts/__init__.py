@@ -1,1 +1,0 @@
-"""Restarts the pods that started before Cilia, and so use another network or none."""
