@@ -9,11 +9,11 @@ import pytest
 from cilia.cli.commands.kubernetes.programs import NAMESPACE
 from laboratory.errors import CommandFailed
 from laboratory.kubernetes.apiserver import ApiServer
+from laboratory.programs.former_tree import PREVIOUS
 from laboratory.wait import wait_until
 from services.kubernetes.api.client import connect_api
 from services.kubernetes.api.config import ApiConfig
 from services.kubernetes.enrolment.secrets import record_members
-from tests.cluster.upgrade.releases import PREVIOUS
 from tests.kubernetes.installation.chart import Json, helm, render, values
 from tools.tree import ROOT
 

@@ -2,8 +2,7 @@
 
 import pytest
 
-from laboratory.programs.former_tree import former_tree
-from tests.cluster.upgrade.releases import PREVIOUS
+from laboratory.programs.former_tree import PREVIOUS, former_tree
 from tests.kubernetes.images import VERSION, image_options, load_images
 from tests.kubernetes.kubeadm.site import Site, poll
 

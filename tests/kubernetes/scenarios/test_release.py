@@ -5,8 +5,7 @@ from pathlib import Path
 import pytest
 
 from laboratory.kubernetes.cluster import KubernetesCluster
-from laboratory.programs.former_tree import former_tree
-from tests.cluster.upgrade.releases import PREVIOUS
+from laboratory.programs.former_tree import PREVIOUS, former_tree
 from tests.kubernetes.images import LIBRARY, VERSION, image_options, load_images
 from tests.kubernetes.scenarios.installation import NAMESPACE, TAINT, Installation
 from tests.kubernetes.scenarios.manifests import manifest, pod

@@ -9,13 +9,13 @@ from msgspec import Struct
 from cilia.cli.commands.arguments import Parsers, add_group, add_output, command, parse_pair
 from cilia.cli.commands.output import inform
 from cilia.cli.commands.session import with_session
-from cilia.client.formatting import join_few
 from cilia.client.session import Session
 from cilia.contracts.calls import Call, Q
 from cilia.contracts.messages import Empty
 from cilia.contracts.principals import ELECTED, Role
 from cilia.contracts.settings import PROCESS_SETTINGS_GET, PROCESS_SETTINGS_SET, ChangeSettings, Setting, Settings
 from cilia.runtime.errors import Failure
+from cilia.runtime.text.lists import join_few
 
 REPLY_SECONDS = 15.0
 

@@ -19,8 +19,8 @@ from cilia.cli.commands.kubernetes.programs import Deadline, ProgramFailed, Prog
 from cilia.cli.commands.kubernetes.release import DNS_DAEMONSET, HOW_TO_REMOVE, RELEASE, Values, own_values, put_release
 from cilia.cli.commands.kubernetes.servers import ISSUED_OBJECTS
 from cilia.cli.commands.output import inform, warn
-from cilia.client.formatting import join_few
 from cilia.runtime.errors import Failure
+from cilia.runtime.text.lists import join_few
 
 GATEWAY_FEATURES: Final = ("gatewayAPI", "ingressController")
 GATEWAY_NAMESPACE: Final = "--selector=app.kubernetes.io/name=cilia,app.kubernetes.io/component=gateways"
