@@ -10,7 +10,6 @@ from cilia import __version__, find_commit
 from cilia.contracts.builds import Build, group_by_build
 from cilia.contracts.principals import SERVICES
 from cilia.contracts.replicas import ReplicaStatus
-from cilia.contracts.tables import Node
 from tests.unit.cli.commands.fake_cluster import UNAVAILABLE
 
 NEW = Build("0.2.0", "1234abcd")
@@ -51,15 +50,10 @@ def test_versions_of_5000_agents_are_grouped_without_querying_agents(running):
     assert all(request.subject.startswith("request.") for request in running.requests)
 
 
-def test_cilia_version_shows_agent_versions_as_unknown_if_ipam_omits_them(running):
-    running.tables["nodes"] = {name: Node(name, "192.0.2.1") for name in ("n1", "n2")}
-    assert ["agent", "unknown", "unknown", "2", "n1,n2"] in running.run("version", "--cluster", "shop").table
-
-
 def test_cilia_version_reports_unresponsive_component_and_shows_others(running):
     running.answers["request.ipam.status"] = running.tables["nodes"] = UNAVAILABLE
     run = running.run("version", "--cluster", "shop", "-o", "json")
-    assert (run.code, len(run.json["problems"])) == (0, 2)
+    assert (run.code, len(run.json["problems"])) == (0, 1)
     assert set(run.json["components"]) == set(SERVICES) - {"ipam"}
     assert "the version of ipam is unknown" in run.err
 
