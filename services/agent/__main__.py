@@ -17,8 +17,7 @@ from cilia.runtime.process.lifecycle import LoopFailed, run_service, stop_on_sig
 from services.agent.base.config import Config
 from services.agent.base.datapath.kernel import Kernel, open_kernel
 from services.agent.base.malloc import collect_rarely, limit_heap
-from services.agent.base.state.lock import lock_node
-from services.agent.base.state.owner import has_state
+from services.agent.base.state import has_state, lock_node
 from services.agent.base.subsystem import Groups, Subsystem, merge_loops
 from services.agent.core.assembly import Core, open_api, open_core
 from services.agent.features.announced_addresses import open_announced_addresses

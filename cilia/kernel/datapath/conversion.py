@@ -103,11 +103,6 @@ class Conversion:
     truncated: tuple[Field, ...]
     """Fields of array elements that the new layout lacks. They must be zero."""
 
-    @property
-    def is_identity(self) -> bool:
-        """Whether the conversion leaves every value unchanged."""
-        return self.old_size == self.new_size and self.runs == ((0, 0, self.new_size),)
-
     def __call__(self, data: bytes) -> bytes:
         """Convert one value; raises DoesNotFit."""
         out = bytearray(self.new_size)

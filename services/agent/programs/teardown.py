@@ -36,9 +36,7 @@ from services.agent.base.datapath.loader.encryption import PLAN_FILE
 from services.agent.base.datapath.loader.host_hooks import OFF_FILE, drop_host_hooks
 from services.agent.base.datapath.loader.socket_hooks import OWN_MAPS
 from services.agent.base.datapath.netlink.worker import open_worker
-from services.agent.base.state.lock import lock_node
-from services.agent.base.state.owner import owner_file, read_owner
-from services.agent.base.state.pin_format import FORMAT_LINK
+from services.agent.base.state import FORMAT_LINK, lock_node, owner_file, read_owner
 from services.agent.core.endpoint.previous_owners import OWNERS_FILE
 from services.agent.core.endpoint.records import PodRecords
 from services.agent.core.endpoint.stages import host_interface

@@ -23,9 +23,8 @@ from laboratory.service_maps import HERE, WEB, service_view, set_services
 from services.agent.base.address import ip_text, parse_packed, unpack_ip
 from services.agent.core.balancer.desired import build_entries
 from services.agent.core.balancer.directory import ServiceView
-from services.agent.core.balancer.lookup import FrontendLookup
 from services.agent.core.balancer.maps import ServiceMaps
-from services.agent.core.balancer.tracer import Tracer
+from services.agent.core.balancer.tracer import FrontendLookup, Tracer
 from tools.build import ROOT, compile_bpf
 
 VIP, VIP6 = WEB.cluster_ips

@@ -25,7 +25,7 @@ from laboratory.datapath.rig import (
     populate,
 )
 from services.agent.base.address import ip_to_int
-from services.agent.core.ipcache.new_owners import NewOwners, Takeover
+from services.agent.core.ipcache.generations import NewOwners, Takeover
 
 FAMILIES = ["IPv4", "IPv6"]
 ENDS = {"IPv4": (A, B, R), "IPv6": (A6, B6, R6)}

@@ -22,9 +22,8 @@ from services.agent.base.datapath.loader.egress_hooks import EgressHooks
 from services.agent.base.datapath.loader.settings import MapSizes
 from services.agent.base.datapath.netlink.xfrm import read_outbound_selectors
 from services.agent.core.conntrack.settings import TimeoutConfig
-from services.agent.features.egress.gateway.desired import plan_group
+from services.agent.features.egress.gateway.desired import plan_group, respect_ipsec
 from services.agent.features.egress.gateway.host import read_host
-from services.agent.features.egress.gateway.ipsec import respect_ipsec
 from services.agent.features.egress.gateway.maps import GatewayMaps
 from tests.bpf.host.machine import SECONDS, configure, open_socket
 

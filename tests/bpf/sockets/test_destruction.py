@@ -14,7 +14,7 @@ from cilia.kernel.datapath.raw_map import RawMap
 from cilia.runtime.net.netns import inside
 from services.agent.base.address import parse_packed
 from services.agent.base.datapath.netlink.sock_diag import MAX_FILTERED, ConnectedSocket, Peer, SockDiag
-from services.agent.features.sockets.stale import CONNECTIONS, UDP_BACKENDS, destroy_stale
+from services.agent.features.sockets.termination import CONNECTIONS, UDP_BACKENDS, destroy_stale
 from tests.bpf.sockets.node import KINDS, ONE, TWO, VIP4, VIPS, Node
 
 

@@ -19,12 +19,11 @@ from services.agent.base.datapath.drift.subsystem import DriftChecks
 from services.agent.base.datapath.loader.attachments import drop_stale_links
 from services.agent.base.datapath.loader.datapath import disabled_protections
 from services.agent.base.datapath.loader.devices import NET, NodeDevices, ensure_devices
-from services.agent.base.datapath.loader.drift import ProgramDrift
+from services.agent.base.datapath.loader.drift import ProgramDrift, ProgramWatch
 from services.agent.base.datapath.loader.egress_hooks import EgressHooks
 from services.agent.base.datapath.loader.encryption import DatapathEncryption, read_plan
 from services.agent.base.datapath.loader.host_hooks import HostHooks
 from services.agent.base.datapath.loader.host_watch import HostWatch
-from services.agent.base.datapath.loader.program_watch import ProgramWatch
 from services.agent.base.datapath.loader.programs import Programs
 from services.agent.base.datapath.netlink.notifications import Kinds, Monitor, Subject
 from services.agent.base.datapath.netlink.sock_diag import socket_peers

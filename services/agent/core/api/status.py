@@ -8,13 +8,13 @@ from typing import Final
 from msgspec.structs import replace
 
 from cilia import __version__
+from cilia.bus.rpc.reports import BUILD
 from cilia.bus.rpc.settings import RunningSettings
 from cilia.contracts.agent import AgentState, AgentStatus, TableStatus
 from cilia.contracts.messages import OwnCertificate
 from cilia.runtime.diagnostics.metrics import Metrics, add_process_metrics, rss_bytes
 from cilia.runtime.net.tls import own_certificate
 from services.agent.base.config import Config
-from services.agent.base.metrics.version import register_version_metric
 from services.agent.base.subsystem import Subsystem
 from services.agent.core.endpoint.subsystem import EndpointSubsystem
 from services.agent.core.node.subsystem import NodeSubsystem
@@ -25,6 +25,8 @@ counts all of them.
 """
 STARTING_SECONDS: Final = 10.0
 """Time after startup in which a problem is reported as "starting" instead of "degraded"."""
+ARCHITECTURES: Final = {"x86_64": "amd64", "aarch64": "arm64"}
+"""The kernel's name -> Go's name, which Cilium reports."""
 
 
 class StatusCollector:
@@ -101,3 +103,10 @@ def agent_state(degraded: str, uptime_seconds: float, tables: Sequence[TableStat
     if is_young and (degraded or not all(table.complete for table in tables)):
         return AgentState.STARTING
     return AgentState.DEGRADED if degraded else AgentState.READY
+
+
+def register_version_metric(metrics: Metrics) -> None:
+    """Export metrics for Cilia's version and commit."""
+    machine = os.uname().machine
+    labels = {"version": BUILD.version, "revision": BUILD.commit, "arch": ARCHITECTURES.get(machine, machine)}
+    metrics.gauges("cilium_version", "always 1; the labels give Cilia's version", lambda: [(labels, 1)])

@@ -28,10 +28,10 @@ from services.agent.core.balancer.entries import (
     Entries,
     Pairs,
     content_hash,
+    deflate,
     pack_entries,
 )
 from services.agent.core.balancer.frontends import Frontend, Kind, Route, redirected_routes, routes_of
-from services.agent.core.balancer.packing import deflate
 
 PAGE_BYTES: Final = LAYOUTS[MAGLEV].value.size
 RANGES_BITS: Final = 96

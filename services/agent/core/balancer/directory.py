@@ -17,7 +17,7 @@ import msgspec
 from cilia.contracts.redirects import Redirect
 from cilia.contracts.services import Backend, BackendKey, Service, is_whole
 from cilia.runtime.concurrency.notify import Signal
-from services.agent.core.balancer.packing import deflate, inflate
+from services.agent.core.balancer.entries import deflate, inflate
 
 
 class LocalRedirect(NamedTuple):

@@ -13,8 +13,8 @@ from typing import Final
 from cilia.abi.structs import FrontendKey
 from cilia.runtime.concurrency.time_slice import TimeSlice
 from services.agent.base.address import ip_text, unpack_ip
+from services.agent.base.datapath.drift.loop import ENTRIES_PER_CHECK
 from services.agent.base.datapath.drift.reporter import Drift, summarise_drift
-from services.agent.base.datapath.drift.throttle import ENTRIES_PER_CHECK
 from services.agent.core.balancer.entries import (
     FRONTENDS,
     LAYOUTS,

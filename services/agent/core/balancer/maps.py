@@ -35,11 +35,11 @@ from services.agent.core.balancer.entries import (
     UNKNOWN_ENTRIES,
     Entries,
     Pairs,
+    deflate,
     service_id_of,
     split_by_map,
     split_pairs,
 )
-from services.agent.core.balancer.packing import deflate
 
 ENDED: Final = (U32.pack(0), U32.pack(BackendFlag.SKIPS_REDIRECT))
 """Flags of a backend whose flows must end."""

@@ -41,10 +41,9 @@ from services.agent.core.balancer.directory import ServiceDirectory, ServiceView
 from services.agent.core.balancer.drift import ServiceDrift
 from services.agent.core.balancer.eligibility import Place
 from services.agent.core.balancer.entries import LAYOUTS
-from services.agent.core.balancer.lookup import FrontendLookup
 from services.agent.core.balancer.maps import ServiceMaps
 from services.agent.core.balancer.reconciler import ServiceReconciler
-from services.agent.core.balancer.tracer import Tracer
+from services.agent.core.balancer.tracer import FrontendLookup, Tracer
 from services.agent.core.node.subsystem import NodeSubsystem
 
 MAX_WAIT_SECONDS: Final = 10.0

@@ -3,22 +3,70 @@
 It reads the frontend, session affinity and load maps, and passes the results to :mod:`~.trace`.
 """
 
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from dataclasses import dataclass
+from ipaddress import ip_address
 
 from cilia.abi import maps, structs
+from cilia.abi.enums import FrontendFlag, HostAddressKind
+from cilia.abi.structs import Frontend, FrontendKey, HostAddressKey
 from cilia.contracts.loadbalancer import ServiceTraced, TraceService
 from cilia.contracts.messages import Problem, ProblemCode
 from cilia.contracts.services import Algorithm, Service
 from cilia.kernel.datapath.clock import TICKS_PER_SECOND, CoarseClock
 from cilia.kernel.datapath.objects import LoadedObject
 from cilia.runtime.errors import Refused
-from services.agent.base.address import parse_packed
+from services.agent.base.address import ip_text, is_ipv4, parse_packed, unpack_ip
 from services.agent.core.balancer.directory import ServiceView
 from services.agent.core.balancer.eligibility import Place, Target
-from services.agent.core.balancer.frontends import Route, routes_of
-from services.agent.core.balancer.lookup import FrontendLookup
+from services.agent.core.balancer.frontends import ANY_NODE, Route, routes_of
 from services.agent.core.balancer.trace import FrontendMatch, trace_flow, trace_redirect
+
+# Looks up Service frontends in the BPF map, with the logic of bpf/lib/lb/frontend.h.
+
+
+class FrontendLookup:
+    """Reads cilia_frontends.
+
+    Args:
+        is_node: Returns True if an address belongs to any node.
+    """
+
+    def __init__(self, objects: LoadedObject, is_node: Callable[[str], bool]) -> None:
+        self._frontends = objects.map(maps.FRONTENDS)
+        self._own = objects.map(maps.HOST_ADDRESSES)
+        self._is_node = is_node
+
+    def close(self) -> None:
+        """Close the maps."""
+        self._frontends.close()
+        self._own.close()
+
+    def match(self, to: FrontendKey) -> tuple[FrontendKey, Frontend] | None:
+        """Return the entry for a destination that is known to be a frontend, and its key.
+
+        For an unused port of a Service's address, it is the wildcard entry that drops the packet.
+        """
+        wildcards = (FrontendKey(to.address, 0, 0, is_external) for is_external in (False, True))
+        found = ((key, frontend) for key in wildcards if (frontend := self._frontends.lookup(key)))
+        return self._match_port(to) or next(found, None)
+
+    def _match_port(self, to: FrontendKey) -> tuple[FrontendKey, Frontend] | None:
+        for key in (to, to._replace(address=parse_packed(ANY_NODE[not is_ipv4(unpack_ip(to.address))]))):
+            if (frontend := self._frontends.lookup(key)) is not None:
+                return key, frontend
+        return None
+
+    def find(self, to: FrontendKey) -> tuple[FrontendKey, Frontend] | None:
+        """Return the key and entry for any destination, or None if it is not a frontend."""
+        found, address = self._match_port(to), ip_text(unpack_ip(to.address))
+        if found is None or ip_address(address).is_loopback or ip_address(address).is_unspecified:
+            return None
+        key, frontend = found
+        if key == to or self._own.lookup(HostAddressKey(to.address)) == HostAddressKind.OWN:
+            return found
+        is_of_all = not to.is_external and not frontend.flags & FrontendFlag.HOST_PORT
+        return found if is_of_all and self._is_node(address) else None
 
 
 @dataclass(frozen=True, slots=True)

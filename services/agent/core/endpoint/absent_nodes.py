@@ -21,7 +21,7 @@ from cilia.runtime.process.lifecycle import Loop
 from services.agent.base.subsystem import Subsystem
 from services.agent.core.endpoint.subsystem import EndpointSubsystem
 from services.agent.core.ipcache.subsystem import IpcacheSubsystem
-from services.agent.core.node.blocks import blocks_of
+from services.agent.core.node.feed import blocks_of
 from services.agent.core.node.subsystem import NodeSubsystem
 from services.agent.core.policy.plan import SlotChange
 from services.agent.core.policy.reconciler import PolicyReconciler

@@ -11,7 +11,7 @@ from cilia.contracts.ids import EndpointId
 from services.agent.base.address import ip_text
 from services.agent.base.datapath.drift.loop import differences, read_between_writes
 from services.agent.base.datapath.drift.reporter import Drift
-from services.agent.core.endpoint.macs import with_learnt_mac
+from services.agent.core.endpoint.maps import with_learnt_mac
 from services.agent.core.endpoint.store import Endpoints, Pod
 
 

@@ -37,7 +37,7 @@ from services.agent.core.endpoint.hold_map import HeldBlocks, HoldMap
 from services.agent.core.endpoint.previous_owners import PreviousOwner, PreviousOwners
 from services.agent.core.endpoint.publication import RESPONSE_MARGIN_SECONDS
 from services.agent.core.endpoint.store import Endpoints, Pod
-from services.agent.core.node.blocks import blocks_of
+from services.agent.core.node.feed import blocks_of
 
 log = logging.getLogger(__name__)
 

@@ -18,9 +18,8 @@ from cilia.runtime.netlink.rtnetlink import HEADER, Request, RtNetlink, attribut
 from cilia.runtime.netlink.tc import RTM_DELQDISC, RTM_GETQDISC, TCMSG
 from services.agent.base.datapath.drift.reporter import Drift
 from services.agent.base.datapath.loader.sysctls import enable_ipv6
-from services.agent.base.datapath.netlink.neighbours import RTM_DELNEIGH, read_permanent_neighbours
 from services.agent.base.datapath.netlink.notifications import TYPE, Subject
-from services.agent.base.datapath.netlink.queries import read_links
+from services.agent.base.datapath.netlink.queries import RTM_DELNEIGH, read_links, read_permanent_neighbours
 from services.agent.base.datapath.netlink.rates import TC_H_ROOT, limit_rate
 from services.agent.core.endpoint.drift import is_linked
 from services.agent.core.endpoint.store import Endpoints, Pod

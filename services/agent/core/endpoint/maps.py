@@ -8,11 +8,10 @@ from typing import Final
 
 from cilia.abi import maps
 from cilia.abi.enums import DeviceRole, EndpointFlag
-from cilia.abi.structs import Device, EndpointKey
+from cilia.abi.structs import Device, Endpoint, EndpointKey
 from cilia.abi.structs import Endpoint as EndpointValue
 from cilia.kernel.datapath.objects import LoadedObject
 from services.agent.base.address import Prefix, pack_ip, parse_packed, unpack_ip
-from services.agent.core.endpoint.macs import with_learnt_mac
 from services.agent.core.endpoint.store import Pod
 from services.agent.core.ipcache.revisions import AddressRevisions
 
@@ -98,3 +97,14 @@ class EndpointMap:
 
 def _flow_cached_fields(value: EndpointValue) -> tuple[int, bytes, bool]:
     return value.ifindex, value.mac, bool(value.policy_slot)
+
+
+def with_learnt_mac(wanted: Endpoint, present: Endpoint | None) -> Endpoint:
+    """Return an entry with the MAC address that the kernel's entry has learnt on the same link.
+
+    The BPF programs learn such an address from the pod's packets (bpf/lib/emit/pod_mac.h).
+    """
+    if present is None or present.ifindex != wanted.ifindex or not present.flags & EndpointFlag.MAC_LEARNT:
+        return wanted
+    flags = int(wanted.flags) & ~int(EndpointFlag.MAC_LEARNT) | present.flags & EndpointFlag.MAC_LEARNT
+    return wanted._replace(mac=present.mac, flags=flags)

@@ -9,16 +9,23 @@ further flows accumulate in bounded memory.
 import asyncio
 import logging
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from random import Random
 from typing import Final
 
+from cilia.abi.structs import Event
 from cilia.bus import Bus
+from cilia.contracts.direction import Direction
+from cilia.contracts.flow_events import Flow, FlowKind
 from cilia.contracts.flows import RECORDER_RECORD, RecordFlows
-from cilia.contracts.ids import NodeName
+from cilia.contracts.host_policy import GuardedFlow, PeerClass, find_guard
+from cilia.contracts.identities import is_pod, is_remote_node
+from cilia.contracts.ids import Identity, NodeName
+from cilia.contracts.protocols import ICMP_ANSWERS
 from cilia.runtime.concurrency.backoff import Backoff
 from cilia.runtime.errors import Refused, Unavailable
 from services.agent.core.flows.aggregation import DistinctFlows
+from services.agent.core.flows.sides import is_host_verdict
 
 log = logging.getLogger(__name__)
 
@@ -29,6 +36,7 @@ RETRY_SECONDS: Final = 2.0
 MAX_RETRY_SECONDS: Final = 4.0
 BATCH_FLOWS: Final = 500
 """Maximum flows per batch: about 150 KB, well below the message size limit."""
+_CLASSES: Final = PeerClass.NODES, PeerClass.PODS, PeerClass.LOCAL_PODS
 
 
 class FlowExport:
@@ -91,3 +99,21 @@ class FlowExport:
             log.debug("failed to send aggregated flows to the recorder component, will retry: %s", error)
             return False
         return True
+
+
+def is_guarded(guards: Sequence[GuardedFlow], event: Event, flow: Flow) -> bool:
+    """Return True for a verdict of the host policy on a connection that no rule could deny.
+
+    The data plane reports such a flow if the host policy allows it too. Previews would then claim
+    that a stricter policy cuts it.
+    """
+    if flow.kind is not FlowKind.VERDICT or not is_host_verdict(event):
+        return False
+    egress, port = flow.direction is Direction.EGRESS, flow.destination_port
+    if flow.is_reply:
+        port = ICMP_ANSWERS.get(event.protocol, {}).get(port, flow.source_port)
+    peer = egress != flow.is_reply
+    identity, address = Identity(event.identity[peer]), flow.destination if peer else flow.source
+    memberships = is_remote_node(identity), is_pod(identity), event.endpoint[peer]
+    classes = {each for each, is_member in zip(_CLASSES, memberships, strict=True) if is_member}
+    return bool(find_guard(guards, egress=egress, protocol=event.protocol, port=port, address=address, classes=classes))

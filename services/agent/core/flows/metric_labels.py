@@ -6,10 +6,14 @@ from typing import Final, NamedTuple
 from cilia.abi.enums import TcpFlag
 from cilia.contracts.direction import Direction
 from cilia.contracts.flow_events import DnsDetails, EgressVerdict, Flow, FlowKind, FlowVerdict, PolicyMatch
+from cilia.contracts.identities import Reserved
+from cilia.contracts.labels import cluster_in
+from cilia.contracts.names import in_cluster, workload_of
 from cilia.flows.hubble.dns import RCODES
 from cilia.flows.hubble.headers import ICMP_CODES, ICMP_TYPES, WITH_PORTS
 from cilia.flows.hubble.reasons import DROP_REASONS, REASON_NUMBERS
-from services.agent.core.flows.series import OTHER, Pairs
+from services.agent.core.flows.series import OTHER, End, Pairs
+from services.agent.core.flows.settings import FlowMetricsConfig
 
 PROTOCOLS: Final = {"tcp": "TCP", "udp": "UDP", "sctp": "SCTP", "icmp": "ICMPv4", "icmpv6": "ICMPv6"}
 """Protocols with their own series. The set is limited because a pod can send any of 256."""
@@ -18,6 +22,9 @@ RECORD_TYPES: Final = frozenset({"A", "AAAA", "CNAME", "HTTPS", "MX", "PTR", "SR
 """DNS record types with their own series. The set is limited because there are 65,536 types."""
 MAX_IPS: Final = 8
 """Largest value of the label ``ips_returned``."""
+APP_LABELS: Final = ("k8s:app.kubernetes.io/name=", "k8s:k8s-app=", "k8s:app=")
+MAX_VALUE_LENGTH: Final = 512
+"""Length at which a list of security labels or DNS names is cut off."""
 
 
 class Sample(NamedTuple):
@@ -142,3 +149,55 @@ def dns_series_of(flow: DnsSeriesFields, options: Collection[str]) -> Iterator[S
     yield Sample("dns response", (("rcode", RCODES.get(flow.rcode, OTHER)), qtypes, ("ips_returned", str(ips))), detail)
     for each in flow.rrtypes:
         yield Sample("dns type", (("type", each if each in RECORD_TYPES else OTHER), qtypes))
+
+
+# Computes the labels that identify a flow's source and destination in flow metrics (Hubble's
+# context labels).
+
+
+class Peer(NamedTuple):
+    """The fields of a flow that describe one end."""
+
+    pod: str
+    owner: str = ""
+    labels: tuple[str, ...] = ()
+    names: tuple[str, ...] = ()
+    address: str = ""
+
+
+def context_labels(config: FlowMetricsConfig, side: str, peer: Peer) -> End:
+    """Return the configured labels of a flow's ``source`` or ``destination``.
+
+    A remote cluster's pod also gets the name of its cluster, so that it has its own series.
+    """
+    values = _identifiers_of(peer)
+    parts = {"namespace": values["namespace"], "workload": values["workload-name"], "pod": values["pod-name"]}
+    pairs = [(label, value) for part, value in parts.items() if value and (label := f"{side}_{part}") in config.context]
+    choices = config.source_context if side == "source" else config.destination_context
+    if chosen := next(filter(None, map(values.get, choices)), ""):
+        pairs.append((side, chosen[:MAX_VALUE_LENGTH]))
+    if not pairs:
+        return End()
+    if not peer.pod:
+        return End(tuple(pairs), is_open=chosen != values["reserved-identity"])
+    if cluster := cluster_in(peer.labels):
+        pairs.insert(0, (f"{side}_cluster", cluster))
+    return End(tuple(pairs), in_cluster(cluster, peer.pod), peer.address)
+
+
+def _identifiers_of(peer: Peer) -> dict[str, str]:
+    namespace, _, name = peer.pod.partition("/")
+    workload = workload_of(peer.pod, peer.owner) if name else ""
+    reserved = next((label for label in peer.labels if label.startswith("reserved:")), "")
+    return {
+        "namespace": namespace,
+        "pod": peer.pod,
+        "pod-name": name,
+        "workload": workload,
+        "workload-name": workload.partition("/")[2],
+        "app": next((label.partition("=")[2] for label in peer.labels if label.startswith(APP_LABELS)), ""),
+        "identity": ",".join(peer.labels),
+        "reserved-identity": server if (server := Reserved.KUBE_APISERVER.label) in peer.labels else reserved,
+        "dns": ",".join(sorted(peer.names)),
+        "ip": peer.address,
+    }

@@ -18,11 +18,12 @@ from cilia.flows.selection import ends_of
 from cilia.runtime.diagnostics.metrics import Histogram, Labels, Metrics, Series
 from cilia.runtime.errors import Refused, Unavailable
 from services.agent.core.flows.http.metric_labels import DURATION, http_series_of
-from services.agent.core.flows.metric_context import Peer, context_labels
 from services.agent.core.flows.metric_labels import (
     DnsSeriesFields,
+    Peer,
     Sample,
     Traits,
+    context_labels,
     dns_series_fields,
     dns_series_of,
     icmp_type_of,

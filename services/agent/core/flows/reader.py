@@ -36,12 +36,11 @@ from cilia.runtime.concurrency.time_slice import run_sliced
 from cilia.runtime.diagnostics.metrics import counter
 from cilia.runtime.diagnostics.recent import LastEvent
 from cilia.runtime.errors import TooLarge, Unavailable
-from services.agent.core.flows.dns_messages import read_messages
+from services.agent.core.flows.dns_messages import UnansweredLookups, read_messages
 from services.agent.core.flows.dns_names import DnsCacheReader, DnsNames
 from services.agent.core.flows.namer import EventNamer
 from services.agent.core.flows.naming import NameResolver
 from services.agent.core.flows.observers import Observers
-from services.agent.core.flows.unanswered_lookups import UnansweredLookups
 
 log = logging.getLogger(__name__)
 

@@ -33,11 +33,10 @@ from services.agent.core.conntrack.subsystem import ConntrackSubsystem
 from services.agent.core.endpoint.store import Endpoints
 from services.agent.core.flows.aggregation import DistinctFlows
 from services.agent.core.flows.backend_index import BackendIndex
-from services.agent.core.flows.export import FlowExport
-from services.agent.core.flows.guarded import is_guarded
+from services.agent.core.flows.export import FlowExport, is_guarded
 from services.agent.core.flows.http.requests import Consumers
 from services.agent.core.flows.lookups import NameLookup
-from services.agent.core.flows.metric_context import Peer
+from services.agent.core.flows.metric_labels import Peer
 from services.agent.core.flows.metrics import FlowMetrics
 from services.agent.core.flows.reader import DRAIN_BATCH, DnsSource, EventReader, RequestSink, Unreported
 from services.agent.core.flows.recent import RecentFlows

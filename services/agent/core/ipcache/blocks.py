@@ -11,7 +11,7 @@ from cilia.contracts.ids import NodeName
 from cilia.contracts.tables import Node
 from services.agent.base.address import HOST_BITS, Prefix
 from services.agent.base.multimap import MultiMap
-from services.agent.core.node.blocks import blocks_of
+from services.agent.core.node.feed import blocks_of
 
 
 class BlockOwners:

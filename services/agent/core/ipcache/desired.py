@@ -25,11 +25,10 @@ from services.agent.base.address import prefix as parse_prefix
 from services.agent.base.multimap import MultiMap
 from services.agent.core.ipcache.blocks import BlockOwners
 from services.agent.core.ipcache.closed_blocks import CLOSED, ClosedBlocks
-from services.agent.core.ipcache.kept_pods import KeptPods
 from services.agent.core.ipcache.location import Location
-from services.agent.core.ipcache.pods import RemotePods
+from services.agent.core.ipcache.pods import KeptPods, RemotePods
 from services.agent.core.ipcache.remote_clusters import RemoteClusterEntries
-from services.agent.core.node.blocks import blocks_of
+from services.agent.core.node.feed import blocks_of
 
 WORLD_LOCATIONS: Final[Mapping[Prefix, Location]] = {
     Prefix(ip_to_int("0.0.0.0"), MAPPED_BITS): Location(Reserved.WORLD_IPV4),

@@ -13,18 +13,21 @@ import asyncio
 import logging
 from collections.abc import Callable, Iterable, Mapping, Set
 from random import Random
-from typing import Final
+from typing import Final, NamedTuple
 
+from cilia.abi import maps
+from cilia.abi.structs import EndpointKey, NewOwner
 from cilia.bus import Bus
 from cilia.contracts.identities import Reserved
 from cilia.contracts.identity_service import IDENTITY_OWNERS, CheckOwners
 from cilia.contracts.ids import Revision
 from cilia.contracts.tables import NOBODY
+from cilia.kernel.datapath.clock import TICKS_PER_SECOND, TICKS_WRAP, CoarseClock
 from cilia.kernel.datapath.errors import DatapathError
+from cilia.kernel.datapath.objects import LoadedObject
 from cilia.runtime.errors import Refused, Unavailable
-from services.agent.base.address import HOST_BITS, Prefix, ip_text, ip_to_int
+from services.agent.base.address import HOST_BITS, Prefix, ip_text, ip_to_int, pack_ip
 from services.agent.core.ipcache.location import Location
-from services.agent.core.ipcache.new_owners import Takeover
 
 log = logging.getLogger(__name__)
 
@@ -32,6 +35,35 @@ CHECK_SECONDS: Final = 30.0
 REQUEST_TIMEOUT_SECONDS: Final = 5.0
 BATCH_SIZE: Final = 4096
 """Maximum number of addresses in one request."""
+
+
+# Tells the data plane when remote pods took over their addresses (bpf/maps/new_owner.h).
+
+
+class Takeover(NamedTuple):
+    """A pod that has had an address for at least ``age_seconds``."""
+
+    address: int
+    owner: int
+    age_seconds: float
+
+
+class NewOwners:
+    """The map cilia_new_owners."""
+
+    def __init__(self, objects: LoadedObject) -> None:
+        self._objects, self._map = objects, objects.map(maps.NEW_OWNERS)
+
+    def close(self) -> None:
+        """Close the map."""
+        self._map.close()
+
+    def record(self, takeovers: Iterable[Takeover]) -> None:
+        """Keep the flows that are younger than the takeovers. Raises DatapathError."""
+        now = CoarseClock(self._objects.program("read_clock")).now()
+        for address, owner, age_seconds in takeovers:
+            since = (now - min(int(age_seconds * TICKS_PER_SECOND), TICKS_WRAP // 2)) % TICKS_WRAP
+            self._map.update(EndpointKey(pack_ip(address)), NewOwner(owner, since))
 
 
 class EndpointGenerations:

@@ -15,6 +15,7 @@ for the nodes table, because the pods of a deleted node may still run (:mod:`~.c
 """
 
 import asyncio
+from collections import Counter
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Set
 from enum import Enum, auto
 from typing import Final, Generic, Protocol, TypeVar
@@ -23,7 +24,6 @@ from cilia.contracts.ids import REVISIONS, Identity, Revision, history_of
 from cilia.contracts.tables import PodAddresses, PodKey
 from cilia.runtime.concurrency.notify import Signal, Wakeup, finishes_within
 from cilia.table.subscriber import TableSubscriber
-from services.agent.core.ipcache.needed_peers import NeededPeers
 
 T = TypeVar("T")
 
@@ -35,6 +35,7 @@ _RELEASED: Final = PodAddresses("", since=Revision(-1))
 POLL_SECONDS: Final = 0.005
 UNUSED_SECONDS: Final = 10.0
 """How long the agent stays subscribed to an identity that no local policy needs."""
+NO_PEERS = frozenset[Identity]()
 
 
 class SubscriptionState(Enum):
@@ -273,3 +274,65 @@ class PeerAddresses:
                     continue
                 self._states[identity] = SubscriptionState.LEAVING
                 self._table.drop_shard(str(identity))
+
+
+# Tracks which identities this node's policies select as peers, because the ipcache needs the
+# addresses of their pods.
+#
+# The identities are reference-counted. During a policy update, the peers of both the old and the
+# new policy count.
+
+
+class NeededPeers:
+    """The peer identities of each subject's enforced policy and of its pending policy."""
+
+    def __init__(self) -> None:
+        self._in_force: dict[Identity, Set[Identity]] = {}
+        self._next: dict[Identity, Set[Identity]] = {}
+        self._users = Counter[Identity]()
+        self._changed: set[Identity] = set()
+
+    def __contains__(self, identity: Identity) -> bool:
+        return identity in self._users
+
+    def __len__(self) -> int:
+        return len(self._users)
+
+    def pending_peers(self, subject: Identity) -> Set[Identity]:
+        """Return the peers of a subject's next policy."""
+        return self._next.get(subject, NO_PEERS)
+
+    def take_changes(self) -> Set[Identity]:
+        """Return the identities that became needed or unneeded since the last call."""
+        changed, self._changed = self._changed, set()
+        return changed
+
+    def set_pending(self, subject: Identity, peers: Set[Identity]) -> None:
+        """Record the peers of a subject's next policy."""
+        self._replace(self._next, subject, peers)
+
+    def mark_enforced(self, subject: Identity) -> None:
+        """Record that a subject's next policy is now enforced."""
+        self._replace(self._in_force, subject, self.pending_peers(subject))
+
+    def forget(self, subject: Identity) -> None:
+        """Note that a subject has no policy any more."""
+        self._replace(self._next, subject, NO_PEERS)
+        self._replace(self._in_force, subject, NO_PEERS)
+
+    def _replace(self, policy: dict[Identity, Set[Identity]], subject: Identity, peers: Set[Identity]) -> None:
+        before = policy.pop(subject, NO_PEERS)
+        if peers:
+            policy[subject] = peers
+        for peer in peers - before:
+            self._adjust_refcount(peer, 1)
+        for peer in before - peers:
+            self._adjust_refcount(peer, -1)
+
+    def _adjust_refcount(self, peer: Identity, step: int) -> None:
+        was_needed = peer in self._users
+        self._users[peer] += step
+        if not self._users[peer]:
+            del self._users[peer]
+        if was_needed != (peer in self._users):
+            self._changed ^= {peer}

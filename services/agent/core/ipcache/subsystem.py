@@ -12,18 +12,16 @@ from cilia.runtime.diagnostics.metrics import Metrics
 from cilia.runtime.process.lifecycle import Loop
 from services.agent.base.address import HOST_BITS, Prefix, cidr_of, ip_to_int
 from services.agent.base.config import Config
-from services.agent.base.datapath.drift.loop import read_between_writes
+from services.agent.base.datapath.drift.loop import read_between_writes, throttle_check
 from services.agent.base.datapath.drift.reporter import Drift, summarise_drift
-from services.agent.base.datapath.drift.throttle import throttle_check
 from services.agent.base.datapath.kernel import Kernel
 from services.agent.base.reconcile.plan import Differences
 from services.agent.base.subsystem import MapEntryCounters, Subsystem
 from services.agent.core.conntrack.gc import ConntrackGc
 from services.agent.core.ipcache.desired import Ipcache
-from services.agent.core.ipcache.generations import GenerationPoller
+from services.agent.core.ipcache.generations import GenerationPoller, NewOwners
 from services.agent.core.ipcache.location import Location
 from services.agent.core.ipcache.maps import IpcacheMap
-from services.agent.core.ipcache.new_owners import NewOwners
 from services.agent.core.ipcache.peers import PeerAddresses
 from services.agent.core.ipcache.reconciler import EnforcedPolicy, IpcacheReconciler, IpcacheSources
 from services.agent.core.ipcache.revisions import AddressRevisions

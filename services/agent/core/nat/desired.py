@@ -9,7 +9,7 @@ from collections.abc import Iterable, Mapping
 from cilia.contracts.ids import NodeName
 from cilia.contracts.tables import Node
 from services.agent.base.address import Prefix, prefix
-from services.agent.core.node.blocks import blocks_of
+from services.agent.core.node.feed import blocks_of
 
 
 class NonMasqueradeCidrs:

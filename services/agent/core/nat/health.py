@@ -10,8 +10,7 @@ from typing import Final
 from cilia.abi.enums import DropReason
 from cilia.runtime.netlink.rtnetlink import RtNetlink, attribute, attributes
 from services.agent.base.datapath.kernel import Kernel
-from services.agent.base.datapath.netlink.neighbours import is_unresolved
-from services.agent.base.datapath.netlink.queries import device_name
+from services.agent.base.datapath.netlink.queries import device_name, is_unresolved
 from services.agent.core.routes.table import FAMILIES, RTA_DST, RTA_GATEWAY, RTA_OIF, RTM_GETROUTE, RTMSG
 
 CHECK_SECONDS: Final = 10.0

@@ -20,8 +20,8 @@ from cilia.runtime.diagnostics.metrics import Metrics
 from cilia.runtime.process.lifecycle import Loop
 from services.agent.base.address import Prefix, cidr_of, pack_ip, unpack_ip
 from services.agent.base.config import Config
+from services.agent.base.datapath.drift.loop import DECODED_PER_CHECK, throttle_check
 from services.agent.base.datapath.drift.reconciled import ReconciledDrift
-from services.agent.base.datapath.drift.throttle import DECODED_PER_CHECK, throttle_check
 from services.agent.base.datapath.kernel import Kernel
 from services.agent.base.datapath.loader.nat_ports import NatPortsMap, ephemeral_ports, masquerade_ports
 from services.agent.base.reconcile.plan import Plan, WriteResult

@@ -5,12 +5,14 @@ This keeps a large change from blocking the event loop.
 
 import asyncio
 from collections.abc import Callable, Iterable, Mapping
+from functools import lru_cache
 from typing import Final
 
 from cilia.contracts.ids import NodeName
 from cilia.contracts.tables import Node
 from cilia.runtime.concurrency.notify import Broadcast
 from cilia.table.shard import Change
+from services.agent.base.address import Prefix, prefix
 
 BATCH_SIZE: Final = 32
 FeedNodes = Callable[[Mapping[NodeName, Node], Iterable[NodeName]], None]
@@ -48,3 +50,17 @@ class NodeFeed:
     async def wait_complete(self) -> None:
         """Wait until the readers have the whole table, which is the first change."""
         await self._finished.wait_until(lambda: self._has_begun and not self.has_more)
+
+
+# Parses each node's pod CIDRs (address blocks) once, so that the agent's subsystems share the
+# parsed objects.
+
+
+def blocks_of(row: Node | None) -> tuple[Prefix, ...]:
+    """Return a node's blocks. The readers of one slice get the same objects, which saves memory."""
+    return _parse(row.pod_cidrs) if row else ()
+
+
+@lru_cache(maxsize=2 * BATCH_SIZE)
+def _parse(cidrs: tuple[str, ...]) -> tuple[Prefix, ...]:
+    return tuple(map(prefix, cidrs))

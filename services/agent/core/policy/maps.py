@@ -108,7 +108,7 @@ class PolicyMaps:
             flagged = replace(
                 version, has_names=any(key.is_about_names for key in entries), proxied=proxied_directions(entries)
             )
-            if version.shapes and flagged != version:  # a rollback to format version 2 drops the bits
+            if version.shapes and flagged != version:  # the maps of format version 2 lack the bits
                 version = flagged
                 self.execute([StoreVersion(slot, version)])
             leftover = frozenset(sets.get((slot, version.set ^ 1), {}))

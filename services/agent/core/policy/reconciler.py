@@ -35,12 +35,11 @@ from services.agent.base.errors import NoPolicySlot
 from services.agent.core.policy.automata import Automata
 from services.agent.core.policy.automaton_maps import automaton_of
 from services.agent.core.policy.contents import SlotContents, SynchronizeRcu
-from services.agent.core.policy.delays import PolicyDelays
 from services.agent.core.policy.instructions import UNREALISED, name_rule_entries
 from services.agent.core.policy.maps import PolicyMaps
 from services.agent.core.policy.next_policies import NextPolicies, is_for_pods
 from services.agent.core.policy.peers import PeerAddresses
-from services.agent.core.policy.pending import PendingGroups
+from services.agent.core.policy.pending import PendingGroups, PolicyDelays
 from services.agent.core.policy.plan import Plan, SlotChange, plan, plan_release
 from services.agent.core.policy.proxied import NoProxy, ProxyRules
 from services.agent.core.policy.refusals import Refusal, Refusals

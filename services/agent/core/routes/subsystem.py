@@ -12,8 +12,7 @@ from cilia.runtime.concurrency.notify import Wakeup
 from cilia.runtime.diagnostics.metrics import Metrics
 from cilia.runtime.process.lifecycle import Loop
 from services.agent.base.config import Config, RoutingMode
-from services.agent.base.datapath.drift.loop import DriftCheck
-from services.agent.base.datapath.drift.throttle import DECODED_PER_CHECK
+from services.agent.base.datapath.drift.loop import DECODED_PER_CHECK, DriftCheck
 from services.agent.base.datapath.kernel import Kernel
 from services.agent.base.datapath.netlink.notifications import Monitor, Subject
 from services.agent.base.subsystem import Subsystem

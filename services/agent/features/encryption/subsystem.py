@@ -39,7 +39,7 @@ from services.agent.features.encryption.datapath import Datapath
 from services.agent.features.encryption.desired import has_missed_a_key
 from services.agent.features.encryption.reconciler import MAX_NAMED, EncryptionReconciler
 from services.agent.features.encryption.sources import PeerSources
-from services.agent.features.encryption.trial_runner import TrialRunner
+from services.agent.features.encryption.trial import TrialRunner
 from services.agent.features.mesh.subsystem import MeshSubsystem
 
 log = logging.getLogger(__name__)

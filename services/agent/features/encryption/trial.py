@@ -14,11 +14,14 @@ from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Final, NamedTuple
 
-from cilia.contracts.encryption import DEVICES, Plan, Step
+from cilia.contracts.encryption import DEVICES, Plan, Step, TrialResult
 from cilia.contracts.mesh import cluster_of
 from cilia.contracts.tables import Node
+from cilia.runtime.concurrency.notify import Broadcast, Wakeup, finishes_within
 from services.agent.base.config import Config
+from services.agent.base.datapath.kernel import Kernel
 from services.agent.base.datapath.loader.devices import NodeDevices
+from services.agent.features.encryption.sources import PeerSources
 from services.agent.features.node_health import firewall_advice
 from services.agent.features.node_health.packets import ECHO, Packet, Path, expects_endpoints, pod_network_probes
 from services.agent.features.node_health.raw_sockets import find_silent
@@ -29,6 +32,8 @@ MAX_RETESTED: Final = 8
 MAX_PORTS: Final = 8
 """Ports in use that are probed on one node."""
 _TCP_LISTEN: Final = "0A"
+WAIT_SECONDS: Final = 0.8
+UNFINISHED: Final = TrialResult("its probes of the new path have not finished yet")
 
 
 class _Target(NamedTuple):
@@ -160,3 +165,60 @@ def _device_of(slot: int | None) -> str:
 
 def _name_nodes(targets: Sequence[_Target]) -> str:
     return min(each.node.name for each in targets) + (" and other nodes" if len(targets) > 1 else "")
+
+
+# Runs trials of encryption steps in the background, because a trial can outlast ipam's request.
+
+
+class TrialRunner:
+    """Runs one trial at a time, and only while ipam asks for it."""
+
+    def __init__(self, config: Config, kernel: Kernel, sources: PeerSources) -> None:
+        self._config, self._kernel, self._sources = config, kernel, sources
+        self._due, self._finished = Wakeup(), Broadcast()
+        self._requested = Plan(), Step()
+        self._result = UNFINISHED
+        self._closed: set[str] = set()
+        self._is_running = False
+
+    async def request(self, plan: Plan, following: Step) -> TrialResult:
+        """Return the latest result, and repeat a failed trial. A success is returned only once."""
+        if (plan, following) != self._requested:
+            self._requested, self._result, self._closed = (plan, following), UNFINISHED, set()
+        if self._result.problem and not self._is_running:
+            self._due.set()
+        await finishes_within(WAIT_SECONDS, self._finished.wait_until(lambda: not self._result.problem))
+        result = self._result if (plan, following) == self._requested else UNFINISHED
+        if not result.problem:
+            self._result = UNFINISHED
+        return result
+
+    async def run(self) -> None:
+        """Run the requested trials until cancelled."""
+        while True:
+            await self._due.wait()
+            requested, self._is_running = self._requested, True
+            result = await self._try(*requested)
+            self._is_running = False
+            if requested == self._requested:
+                self._result = result
+                self._finished.notify()
+
+    async def _try(self, plan: Plan, following: Step) -> TrialResult:
+        own, members = self._sources.own_row, self._sources.members()
+        if own is None or members is None:
+            return TrialResult("its agent has not received the list of nodes yet")
+        trial = Trial(
+            config=self._config,
+            devices=self._kernel.devices,
+            plan=plan,
+            following=following,
+            own=own,
+            has_failed=self._result.is_blocked,
+            closed=self._closed,
+        )
+        try:
+            problem = await trial.find_problem(members.nodes)
+        except OSError as error:
+            problem = f"its agent failed to send probes: {error}"
+        return TrialResult(problem, is_blocked=bool(problem))

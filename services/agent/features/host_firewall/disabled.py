@@ -1,7 +1,10 @@
-"""Stands in for the host firewall while the setting ``host_firewall`` is off."""
+"""The parts of the host firewall that every agent has: its metric, and the stand-in that runs while
+the setting ``host_firewall`` is off.
+"""
 
 import asyncio
 import logging
+from collections.abc import Callable
 from contextlib import suppress
 from pathlib import Path
 from typing import Final
@@ -22,7 +25,6 @@ from cilia.runtime.errors import Refused, Unavailable
 from cilia.runtime.process.lifecycle import Loop
 from services.agent.base.config import Config
 from services.agent.base.subsystem import Subsystem
-from services.agent.features.host_firewall.metrics import register_state
 
 log = logging.getLogger(__name__)
 
@@ -67,3 +69,12 @@ class DisabledHostFirewall(Subsystem):
                 log.info("failed to report that the host firewall is off, will retry: %s", error)
                 await backoff.sleep()
         await asyncio.Event().wait()
+
+
+def register_state(metrics: Metrics, read: Callable[[], HostState]) -> None:
+    """Register the gauge of the node's state."""
+    metrics.gauges(
+        "cilia_host_firewall_state",
+        "1 for the current state of the node's host policy, and 0 for the other states",
+        lambda: [({"state": each.value}, int(each is read())) for each in HostState if each is not HostState.UNKNOWN],
+    )

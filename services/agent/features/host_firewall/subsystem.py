@@ -45,9 +45,8 @@ from services.agent.core.node.subsystem import NodeSubsystem
 from services.agent.core.policy.subsystem import PolicySubsystem
 from services.agent.features.bgp.subsystem import BgpSubsystem
 from services.agent.features.host_firewall.connections import read_sockets
-from services.agent.features.host_firewall.disabled import COPIES_FILE
+from services.agent.features.host_firewall.disabled import COPIES_FILE, register_state
 from services.agent.features.host_firewall.fallback import REFRESH_SECONDS
-from services.agent.features.host_firewall.metrics import register_state
 from services.agent.features.host_firewall.reconciler import FirewallReconciler
 from services.agent.features.host_firewall.saved import read_saved
 from services.agent.features.host_firewall.surroundings import SurroundingsWatch

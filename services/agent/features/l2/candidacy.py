@@ -2,9 +2,9 @@
 
 import re
 from collections import Counter
-from collections.abc import Iterator, Mapping
+from collections.abc import Container, Iterator, Mapping, Sequence
 from contextlib import suppress
-from typing import Final
+from typing import Final, NamedTuple
 
 from cilia.contracts.announcements import L2Rule
 from cilia.contracts.gateway_labels import may_be_gateway
@@ -12,6 +12,7 @@ from cilia.contracts.services import BackendState
 from services.agent.base.address import parse_packed
 from services.agent.base.datapath.loader.uplinks import Segment
 from services.agent.core.balancer.directory import ServiceView
+from services.agent.features.announced_addresses import AddressReport
 
 SERVING_STATES: Final = (BackendState.ACTIVE, BackendState.TERMINATING)
 
@@ -107,3 +108,35 @@ def _serving_nodes(view: ServiceView, is_ipv6: bool) -> set[str]:
         if backend.node and not backend.cluster
     }
     return {node for node, state in serving if state is BackendState.ACTIVE} or {node for node, _ in serving}
+
+
+# Decides whether this node's ARP and NDP replies reach the clients of an address.
+
+
+class LinkState(NamedTuple):
+    """The addresses that the node may claim on a device, and those that it has won."""
+
+    segment: Segment
+    eligible: Container[bytes] = ()
+    held: Container[bytes] = ()
+    problem: str = ""
+
+
+def report_address(address: str, links: Sequence[LinkState], report: AddressReport) -> None:
+    """Add an address to the report. If devices have its subnet, only those devices count."""
+    packed = parse_packed(address)
+    if not (eligible := [each for each in links if packed in each.eligible]):
+        return
+    on_link = [each for each in links if each.segment.contains(address)]
+    useful = [each for each in on_link or eligible if packed in each.eligible]
+    if any(packed in each.held for each in useful):
+        report.addresses.append(address)
+        if on_link:
+            report.on_link.append(address)
+    elif problem := (max(each.problem for each in useful) if useful else _describe_unused(on_link[0].segment)):
+        report.problems.setdefault(problem, []).append(address)
+
+
+def _describe_unused(segment: Segment) -> str:
+    place = "spec.interfaces of the L2 policy" if segment.is_uplink else "the agent's setting 'uplinks'"
+    return f"the address is in a subnet of {segment.name}, so add {segment.name} to {place}"

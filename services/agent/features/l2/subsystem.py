@@ -19,10 +19,9 @@ from services.agent.core.balancer.change_check import ChangeCheck
 from services.agent.core.balancer.directory import ServiceDirectory, ServiceView
 from services.agent.core.events.log import EventLog
 from services.agent.features.announced_addresses import AddressReport, AnnouncementsSubsystem
-from services.agent.features.l2.candidacy import EligibleAddresses, applies_to
+from services.agent.features.l2.candidacy import EligibleAddresses, LinkState, applies_to, report_address
 from services.agent.features.l2.election import Election
 from services.agent.features.l2.rank import Candidate, ConnectionState, ConnectionTracker, candidate_id
-from services.agent.features.l2.report import LinkState, report_address
 from services.agent.features.l2.sockets import LinkSockets
 from services.agent.features.l2.speaker import Notify, Speaker
 from services.agent.features.l2.uplinks import UplinkSpeakers

@@ -14,27 +14,66 @@ from collections.abc import Callable, Iterable, Mapping, Set
 from dataclasses import dataclass
 from typing import Final
 
+from cilia.abi import maps
 from cilia.abi.enums import IpcacheFlag
 from cilia.abi.structs import Numbering
 from cilia.contracts.ids import NodeName, Revision
 from cilia.contracts.mesh import Cluster
 from cilia.contracts.tables import ONE_SHARD, Node
+from cilia.kernel.datapath.objects import LoadedObject
 from cilia.runtime.concurrency.notify import Broadcast, Signal, Wakeup
 from cilia.table.subscriber import TableSubscriber
 from services.agent.base.address import Prefix
+from services.agent.base.datapath.drift.reporter import Drift
 from services.agent.core.ipcache.location import Location
 from services.agent.core.ipcache.reconciler import IpcacheReconciler
 from services.agent.core.routes.desired import Network, RemotePrefix, Route
 from services.agent.core.routes.reconciler import RouteReconciler
 from services.agent.features.mesh.claims import PrefixClaim, PrefixClaims
 from services.agent.features.mesh.desired import location_of, network_of, remote_cluster_entries, routes_of
-from services.agent.features.mesh.maps import NO_MESH, NumberingMap
 from services.agent.features.mesh.subscriptions import ClusterSubscriptions
 
 LEAVE_SECONDS: Final = 1.0
 """Interval for checking whether the last remote-cluster entry has left the ipcache."""
 POLL_SECONDS: Final = 0.05
 """Interval for checking whether the routes are gone."""
+NO_MESH: Final = Numbering(0, 0)
+
+
+class NumberingMap:
+    """The single value of cilia_numbering. The map is pinned, and outlives the agent.
+
+    Args:
+        renew_all: Forces the re-evaluation of all flows.
+
+    Attributes:
+        written: The current numbering. Initially it is the previous agent's.
+    """
+
+    def __init__(self, objects: LoadedObject, renew_all: Callable[[], None]) -> None:
+        self._memory = objects.array(maps.NUMBERING)
+        self._renew_all = renew_all
+        self.written = self._read()
+
+    def close(self) -> None:
+        """Close the map."""
+        self._memory.close()
+
+    def write(self, numbering: Numbering) -> None:
+        """Program a numbering, and apply it to existing flows too."""
+        self.written = numbering
+        if numbering != self._read():
+            self._memory.store_u32(0, int.from_bytes(numbering.pack(), "little"))
+            self._renew_all()
+
+    async def check_drift(self) -> list[Drift]:
+        """Repair the value if another program has changed it, and return the drift."""
+        found = self._read()
+        self.write(self.written)
+        return [] if found == self.written else [Drift("numbering", (f"the value was {found}, not {self.written}",))]
+
+    def _read(self) -> Numbering:
+        return Numbering.unpack(self._memory.load_u32(0).to_bytes(4, "little"))
 
 
 @dataclass(frozen=True, slots=True)

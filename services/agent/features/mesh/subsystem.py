@@ -30,8 +30,7 @@ from services.agent.core.ipcache.subsystem import IpcacheSubsystem
 from services.agent.core.node.subsystem import NodeSubsystem
 from services.agent.core.routes.subsystem import RouteSubsystem
 from services.agent.features.mesh.exposure import PolicyExposure
-from services.agent.features.mesh.follower import MeshTables, RemoteClusterSync
-from services.agent.features.mesh.maps import NumberingMap
+from services.agent.features.mesh.follower import MeshTables, NumberingMap, RemoteClusterSync
 from services.agent.features.mesh.subscriptions import ClusterSubscriptions
 
 log = logging.getLogger(__name__)

@@ -23,8 +23,7 @@ from services.agent.base.subsystem import Group, Subsystem
 from services.agent.core.assembly import Core
 from services.agent.core.balancer.subsystem import BalancerSubsystem
 from services.agent.core.endpoint.store import Endpoints, Pod
-from services.agent.features.sockets.stale import destroy_stale
-from services.agent.features.sockets.termination import SocketTerminator
+from services.agent.features.sockets.termination import SocketTerminator, destroy_stale
 
 log = logging.getLogger(__name__)
 

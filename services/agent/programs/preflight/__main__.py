@@ -19,12 +19,17 @@ from cilia.runtime.configuration.config import load
 from cilia.runtime.errors import BadConfig, Failure
 from services.agent.base.config import Config, NativeFallback
 from services.agent.core.routes.desired import Network
-from services.agent.programs.preflight.bus import check_bus
 from services.agent.programs.preflight.encryption import check_encryption
 from services.agent.programs.preflight.firewall import check_firewall
 from services.agent.programs.preflight.kernel import check_cgroups, check_kernel, check_sysctls
-from services.agent.programs.preflight.network import check_devices, check_networks, check_ports, default_address
-from services.agent.programs.preflight.routing import check_routing
+from services.agent.programs.preflight.network import (
+    check_bus,
+    check_devices,
+    check_networks,
+    check_ports,
+    check_routing,
+    default_address,
+)
 from services.agent.programs.preflight.software import check_cni, check_networkd, check_runtimes
 
 

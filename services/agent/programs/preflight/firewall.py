@@ -14,7 +14,7 @@ from typing import Any, Final
 
 from cilia.contracts.host_checks import HostFinding
 from services.agent.base.config import Config, HostRouting
-from services.agent.programs.preflight.programs import output_of
+from services.agent.programs.preflight.software import output_of
 
 _IPTABLES: Final = ("iptables-nft-save", "iptables-legacy-save")
 _CLOSED_CHAIN: Final = re.compile(r"(?::(\w+) DROP .*|-A (\w+) -j (?:DROP|REJECT)\b.*)")

@@ -1,16 +1,23 @@
-"""Checks of the host's devices, MTU, networks and ports."""
+"""Checks of the host's devices, MTU, networks, ports, routes and connection to NATS."""
 
+import asyncio
 import socket
 from collections.abc import Iterator, Mapping, Sequence
 from ipaddress import ip_address, ip_network
 from typing import Final
 
+from msgspec.structs import replace
+
 from cilia.abi.enums import DeviceRole
+from cilia.bus import Bus, connect_bus
 from cilia.contracts.encryption import DEVICES
 from cilia.contracts.host_checks import HostFinding
+from cilia.contracts.tables import NODES, Node
+from cilia.runtime.errors import Unavailable
 from cilia.runtime.netlink.rtnetlink import RtNetlink
-from services.agent.base.config import Config
-from services.agent.base.datapath.loader.devices import HOST, VXLAN, pod_mtu
+from cilia.table.subscriber import ALL, TableSubscriber
+from services.agent.base.config import Config, NativeFallback, RoutingMode
+from services.agent.base.datapath.loader.devices import HOST, VXLAN, pod_mtu, subnets_of
 from services.agent.base.datapath.loader.uplinks import POD_DEVICE, carries_traffic, select_uplinks, underlay_of
 from services.agent.base.datapath.netlink.addresses import read_addresses
 from services.agent.base.datapath.netlink.queries import Link, ifindex, read_links
@@ -19,6 +26,9 @@ from services.agent.core.routes.table import read_third_party_routes
 
 _OTHER_NETWORKS: Final = {"flannel": "Flannel", "vxlan.calico": "Calico", "cilium_host": "Cilium", "weave": "Weave Net"}
 """Start of a device's name -> the container network that creates it."""
+WAIT_SECONDS: Final = 5.0
+OLDEST_NATS: Final = (2, 10, 4)
+"""First version with ``handshake_first``, which Cilia's TLS needs."""
 
 
 def default_address() -> str:
@@ -121,3 +131,59 @@ def check_ports(config: Config) -> Iterator[HostFinding]:
             advice = "remove the other VXLAN device (ip -d link show type vxlan), or set vxlan_port on all nodes"
             finding = HostFinding.problem("ports", f"UDP port {port} is not available: {error.strerror}", advice)
     yield finding
+
+
+# Check of how native routing will reach the other nodes.
+
+
+def check_routing(config: Config) -> Iterator[HostFinding]:
+    """Report which nodes get direct routes, and what happens with the others."""
+    if config.routing is not RoutingMode.NATIVE:
+        return
+    with RtNetlink() as netlink:
+        subnets = subnets_of([config.ipv4], list(read_addresses(netlink)), read_links(netlink))
+    for subnet in subnets.values():
+        yield describe_routing(config.native_fallback, subnet)
+
+
+def describe_routing(fallback: NativeFallback, subnet: Network) -> HostFinding:
+    """Return the finding for a node whose address is in this subnet."""
+    if fallback is not NativeFallback.NONE:
+        path = "the tunnel" if fallback is NativeFallback.TUNNEL else "the host's routes"
+        return HostFinding.ok("routing", f"pods of nodes outside {subnet} are reached through {path}")
+    if subnet.num_addresses == 1:
+        advice = "if other nodes are behind routers, set native_fallback to routes or tunnel"
+        return HostFinding.warning("routing", f"the node's subnet {subnet} contains no other node", advice)
+    return HostFinding.ok(
+        "routing", f"all nodes must be directly connected to {subnet}, because the setting native_fallback is none"
+    )
+
+
+async def check_bus(config: Config) -> tuple[HostFinding, list[Node]]:
+    """Connect to NATS; return the finding, and the cluster's nodes."""
+    if "nats.urls" not in config.sources.by_setting and config.nats.servers_file is None:
+        return HostFinding.skipped("nats", "no NATS server is configured", "pass --nats or --config"), []
+    nats = replace(config.nats, connect_seconds=WAIT_SECONDS)
+    try:
+        async with connect_bus(nats, cluster=config.cluster, name=f"agent.{config.node}") as bus:
+            version, nodes = bus.server_version, await _read_nodes(bus)
+    except Unavailable as error:
+        return HostFinding.problem("nats", str(error), "check nats.urls, the credentials and the firewalls"), []
+    name = f"nats-server {'.'.join(map(str, version))}"
+    if version < OLDEST_NATS:
+        return HostFinding.warning("nats", f"{name} is too old for Cilia's TLS", "use 2.10.4 or later"), nodes
+    return HostFinding.ok("nats", f"{name} accepts the connection"), nodes
+
+
+async def _read_nodes(bus: Bus) -> list[Node]:
+    """Return all nodes, or an empty list if ipam does not respond."""
+    nodes = TableSubscriber(bus, NODES, ALL, clock=asyncio.get_running_loop().time)
+    running = asyncio.create_task(nodes.run(), name="read nodes")
+    try:
+        await asyncio.wait_for(nodes.wait_complete(), WAIT_SECONDS)
+    except TimeoutError:
+        return []
+    finally:
+        running.cancel()
+        await asyncio.gather(running, return_exceptions=True)
+    return [row for shard in nodes.shards for row in nodes.rows(shard).values()]

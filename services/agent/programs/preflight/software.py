@@ -1,6 +1,9 @@
 """Checks of other software on the host: network managers, container runtimes and CNI networks."""
 
+import os
 import re
+import shutil
+import subprocess
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Final
@@ -8,7 +11,6 @@ from typing import Final
 from cilia.contracts.host_checks import HostFinding
 from services.agent.base.config import Config
 from services.agent.features.cni.installation import may_overwrite
-from services.agent.programs.preflight.programs import output_of
 
 _NETWORKD_SETTINGS: Final = (
     "etc/systemd/networkd.conf",
@@ -18,6 +20,7 @@ _KEEPS_ROUTES: Final = re.compile(r"^\s*ManageForeignRoutes\s*=\s*(no|false|off|
 _VERSION: Final = re.compile(r"(\d+)\.(\d+)\.\d+")
 OLDEST_CONTAINERD: Final = (1, 6)
 PODMAN_WITHOUT_CNI: Final = (5, 0)
+TIMEOUT_SECONDS: Final = 20
 
 
 def check_networkd(root: Path = Path("/")) -> Iterator[HostFinding]:
@@ -79,3 +82,24 @@ def check_cni(config: Config) -> Iterator[HostFinding]:
         yield HostFinding.ok(
             "cni", f"the container runtime will use {ours}, because no other CNI configuration sorts before it"
         )
+
+
+def output_of(program: str, *arguments: str) -> str | None:
+    """Return a program's output; None if it is not installed.
+
+    Raises:
+        OSError: It failed or did not finish.
+    """
+    path = shutil.which(program, path=f"{os.environ.get('PATH', os.defpath)}:/usr/sbin:/sbin")
+    if path is None:
+        return None
+    command = [path, *arguments]
+    try:
+        done = subprocess.run(
+            command, capture_output=True, text=True, errors="replace", timeout=TIMEOUT_SECONDS, check=False
+        )
+    except subprocess.TimeoutExpired as error:
+        raise OSError(f"{program} did not finish within {TIMEOUT_SECONDS} s") from error
+    if done.returncode:
+        raise OSError(f"{program} failed: {done.stderr.strip()}")
+    return done.stdout

@@ -13,10 +13,10 @@ from cilia.bus import BusConfig
 from cilia.contracts.ids import Incarnation, NodeName, Revision
 from cilia.contracts.ipam import UnregisterNode
 from cilia.contracts.messages import Revised
+from services.agent.base import state as agent_state
 from services.agent.base.config import Config
 from services.agent.base.errors import AgentAlreadyRunning
-from services.agent.base.state import lock
-from services.agent.base.state.owner import OWNER_FILE
+from services.agent.base.state import OWNER_FILE
 from services.agent.core.endpoint.records import PodRecords
 from services.agent.core.node.registration import MEMBERSHIP_FILE, SavedRegistration, write_membership
 from services.agent.core.node.releases import RELEASES_FILE, write_releases
@@ -77,7 +77,7 @@ class Node:
         self.netlink, self.routes = FakeNetlink(), FakeRoutes()
         self.dropped: list[str] = []
         self.pins, self.state = directory / "pins", directory / "state"
-        monkeypatch.setattr(lock, "ensure_bpffs", lambda: None)
+        monkeypatch.setattr(agent_state, "ensure_bpffs", lambda: None)
         monkeypatch.setattr(module, "IPRoute", lambda: self.netlink)
         monkeypatch.setattr(module, "RouteTable", lambda: self.routes)
         monkeypatch.setattr(module, "TrafficControl", lambda: self.netlink)

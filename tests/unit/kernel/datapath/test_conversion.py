@@ -24,7 +24,7 @@ def test_map_migration_drops_removed_struct_field() -> None:
 
 def test_map_migration_copies_unchanged_struct_including_padding() -> None:
     kind = struct(8, ("a", U32, 0), ("b", U8, 32))
-    assert plan_conversion(kind, kind).is_identity
+    assert plan_conversion(kind, kind).runs == ((0, 0, 8),)
     assert plan_conversion(kind, kind)(b"aaaab...") == b"aaaab..."
 
 

@@ -32,6 +32,10 @@ DriftCheck = Callable[[], Awaitable[Iterable[Drift]]]
 """A drift check: reads some kernel state, repairs the differences, and returns them."""
 Sleep = Callable[[float], Awaitable[object]]
 """Sleeps for the given number of seconds."""
+ENTRIES_PER_CHECK: Final = 4096
+"""Entries that one round of a drift loop may read from a table, on average."""
+DECODED_PER_CHECK: Final = 256
+"""The limit for a check that decodes each entry, which takes much longer."""
 
 
 def check_interval(drift_seconds: float, *, has_problem: bool) -> float:
@@ -112,3 +116,22 @@ def differences(found: Mapping[K, V], written: Mapping[K, V]) -> dict[K, tuple[V
     return {
         key: (found.get(key), written.get(key)) for key in {**written, **found} if found.get(key) != written.get(key)
     }
+
+
+def throttle_check(look: DriftCheck, count_entries: Callable[[], int], per_look: int = ENTRIES_PER_CHECK) -> DriftCheck:
+    """Return a check that runs ``look`` once in every ``count_entries() / per_look`` calls.
+
+    This limits the CPU cost: the more entries a table has, the less often it is checked.
+    """
+    credit = 0
+
+    async def look_if_due() -> Iterable[Drift]:
+        nonlocal credit
+        credit += per_look
+        if credit < count_entries():
+            return ()
+        found = await look()
+        credit = 0  # not after a failure, so that the next call retries
+        return found
+
+    return look_if_due

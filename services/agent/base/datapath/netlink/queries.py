@@ -1,9 +1,11 @@
-"""Looks up network devices and their properties: index, name, MAC address, MTU and carrier."""
+"""Looks up network devices, their properties and their neighbours."""
 
+import os
 import socket
 import struct
 import sys
 from fcntl import ioctl
+from socket import AF_INET, AF_INET6
 from typing import Final, NamedTuple
 
 from cilia.runtime.netlink.requests import (
@@ -15,8 +17,10 @@ from cilia.runtime.netlink.requests import (
     IFLA_LINK_NETNSID,
     IFLA_LINKINFO,
     IFLA_MTU,
+    NDA_DST,
     NETNSA_FD,
     NETNSA_NSID,
+    NUD_PERMANENT,
     RTM_GETLINK,
     RTM_GETNSID,
 )
@@ -26,6 +30,11 @@ _SIOCGIFHWADDR: Final = 0x8927  # linux/sockios.h; struct ifreq: name, family, a
 ARPHRD_ETHER, ARPHRD_LOOPBACK = 1, 772
 _IFF_LOWER_UP, _IFLA_MASTER, _IFLA_CARRIER_CHANGES = 1 << 16, 10, 35
 _IFREQ_BYTES, _ADDRESS = 40, slice(18, 24)
+RTM_DELNEIGH, RTM_GETNEIGH = 29, 30
+NDA_CACHEINFO: Final = 3
+NUD_INCOMPLETE, NUD_FAILED = 0x01, 0x20
+NDMSG: Final = struct.Struct("=BxxxiHxx")
+"""Family, device and state."""
 
 
 class Link(NamedTuple):
@@ -118,3 +127,28 @@ def netns_id(netlink: RtNetlink, netns: int) -> int:
 
 def _signed(value: bytes) -> int:
     return int.from_bytes(value, sys.byteorder, signed=True)
+
+
+# Reads the kernel's ARP and NDP entries. Layouts follow linux/neighbour.h.
+
+
+def read_permanent_neighbours(netlink: RtNetlink) -> set[tuple[int, bytes]]:
+    """Return the device and the IP address of each permanent entry."""
+    found = set()
+    for payload in netlink.dump(RTM_GETNEIGH, bytes(NDMSG.size)):
+        _, index, state = NDMSG.unpack_from(payload)
+        if state & NUD_PERMANENT:
+            found.add((index, attributes(payload[NDMSG.size :]).get(NDA_DST, b"")))
+    return found
+
+
+def is_unresolved(netlink: RtNetlink, index: int, address: bytes, seconds: float) -> bool:
+    """Return True if a packet needed a neighbour within ``seconds``, and it has not replied."""
+    request = NDMSG.pack(AF_INET if len(address) == 4 else AF_INET6, index, 0) + attribute(NDA_DST, address)
+    try:
+        payload = netlink.get(RTM_GETNEIGH, request)
+    except FileNotFoundError:
+        return False
+    _, unused_ticks = struct.unpack_from("=II", attributes(payload[NDMSG.size :])[NDA_CACHEINFO])
+    _, _, state = NDMSG.unpack_from(payload)
+    return bool(state & (NUD_INCOMPLETE | NUD_FAILED) and unused_ticks < seconds * os.sysconf("SC_CLK_TCK"))

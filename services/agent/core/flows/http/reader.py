@@ -17,12 +17,11 @@ from typing import Final
 import msgspec
 
 from cilia.envoy.access_log import FLUSH_MILLISECONDS, MAX_LINE
-from cilia.model.http.files import ACCESS_LOG, CONTROL_SOCKET, STATE_FILE, SYNC_SECONDS, ProxyStatus
+from cilia.model.http.files import ACCESS_LOG, CONTROL_SOCKET, STATE_FILE, SYNC_SECONDS, Listener, ProxyStatus
 from cilia.runtime.concurrency.notify import Wakeup
 from cilia.runtime.files.directory_watch import DirectoryWatch
 from services.agent.base.helper_process import read_socket
 from services.agent.core.flows.http.requests import RequestFlows
-from services.agent.core.flows.http.secret_headers import SecretHeaders
 
 CHECK_SECONDS: Final = 1.0
 """Delay before the pipe is opened again, after a failure or its removal."""
@@ -159,3 +158,40 @@ async def poll_discarded_lines(control_socket: Path, has_read: Wakeup, add: Call
             continue
         add(total - known if total >= known else total)  # a restarted cilia-proxy counts from 0
         known = total
+
+
+# Finds the HTTP headers that policy rules take from secrets, so that flows can hide the values of
+# those headers.
+
+
+class _Rules(msgspec.Struct):
+    """A ProxyState without its secrets."""
+
+    listeners: tuple[Listener, ...] = ()
+
+
+class SecretHeaders:
+    """Reads the rules of all listeners from the state file, which is never behind Envoy.
+
+    A name stays hidden until the agent restarts, because clients go on sending a secret after its
+    rule is gone.
+    """
+
+    def __init__(self, state_file: Path) -> None:
+        self._path = state_file
+        self._version = (0, 0)
+        self._names: set[str] = set()
+
+    def names(self) -> Set[str] | None:
+        """Return the names in lower case, or None if the rules cannot be read."""
+        try:
+            status = self._path.stat()
+            if (version := (status.st_ino, status.st_mtime_ns)) != self._version:
+                listeners = msgspec.json.decode(self._path.read_bytes(), type=_Rules).listeners
+                rules = (http for each in listeners for rule in each.policy.rules for http in rule.http)
+                self._names.update(header.name.lower() for rule in rules for header in rule.headers if header.secret)
+                self._version = version
+        except (OSError, msgspec.DecodeError) as error:
+            log.debug("failed to read the HTTP rules, leaving all headers out of flows: %s", error)
+            return None
+        return self._names

@@ -12,10 +12,9 @@ from services.agent.base.config import Config
 from services.agent.base.datapath.kernel import Kernel
 from services.agent.base.subsystem import Subsystem
 from services.agent.core.conntrack.pairs import FlowKey
-from services.agent.core.flows.http.budget import RequestBudget
 from services.agent.core.flows.http.connections import Connections
 from services.agent.core.flows.http.reader import LogReader
-from services.agent.core.flows.http.requests import RequestFlows
+from services.agent.core.flows.http.requests import RequestBudget, RequestFlows
 from services.agent.core.flows.subsystem import FlowSubsystem
 
 if TYPE_CHECKING:

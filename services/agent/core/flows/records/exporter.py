@@ -24,8 +24,7 @@ from cilia.kernel.datapath.errors import MapError
 from services.agent.core.conntrack.gc import BATCH_SIZE, is_health_probe, is_host_nat_entry
 from services.agent.core.conntrack.pairs import client_of, end_of, hop_bits_of
 from services.agent.core.flows.observers import Observers
-from services.agent.core.flows.records.backlog import Backlog
-from services.agent.core.flows.records.meter import TrafficMeter, TrafficReading
+from services.agent.core.flows.records.meter import Backlog, TrafficMeter, TrafficReading
 from services.agent.core.flows.stream import Stream
 
 log = logging.getLogger(__name__)

@@ -1,4 +1,5 @@
-"""Computes each connection's traffic between two conntrack scans, and detects ended ones.
+"""Computes each connection's traffic between two conntrack scans, detects ended ones, and
+accumulates the byte counts until a subscription's report is due.
 
 Entries are kept as raw bytes, so an unchanged entry costs one comparison and a deleted entry can
 still be reported. The module does no I/O of its own; the caller supplies the batches.
@@ -21,6 +22,9 @@ displace active connections.
 SETTLE_TICKS: Final = TICKS_PER_SECOND // 10
 """Idle time after which a closed connection counts as ended, because its last ACK may follow."""
 _LAST_SEEN: Final = slice(int(CtEntryOffset.LAST_SEEN), CtEntryOffset.LAST_SEEN + 4)
+MAX_SECONDS: Final = 60
+MAX_READINGS: Final = 4096
+"""Number of readings at which a backlog is sent early."""
 
 
 class TrafficReading(NamedTuple):
@@ -133,3 +137,45 @@ def _is_closed(entry: bytes) -> bool:
 
 def _bytes_of(entry: CtEntry) -> int:
     return entry.side[0].bytes_ + entry.side[1].bytes_
+
+
+class Backlog:
+    """The unsent readings of one stream. ``began`` is the stream's start in coarse clock ticks.
+
+    Attributes:
+        period: Reporting period in whole seconds, so that streams can share scans.
+        due: Event loop time of the next report.
+        is_new: The stream started after the previous scan.
+    """
+
+    def __init__(self, wanted_seconds: float, began: int) -> None:
+        self.period = round(min(max(wanted_seconds, 1), MAX_SECONDS))
+        self.began = began
+        self.due = 0.0
+        self.is_new = True
+        self._readings: dict[tuple[bytes, int], TrafficReading] = {}
+
+    @property
+    def is_full(self) -> bool:
+        """Whether the backlog must be sent before its period ends."""
+        return len(self._readings) >= MAX_READINGS
+
+    def add(self, readings: Iterable[TrafficReading]) -> None:
+        """Add readings, excluding the bytes that were sent before the stream began."""
+        for reading in readings:
+            connection = (reading.key, reading.started)
+            if self.is_new and not is_since(reading.started, self.began):
+                if reading.has_ended and has_moved(reading.entry, self.began):
+                    self._readings[connection] = reading._replace(sent_bytes=0)
+            elif previous := self._readings.get(connection):
+                self._readings[connection] = reading._replace(sent_bytes=previous.sent_bytes + reading.sent_bytes)
+            else:
+                self._readings[connection] = reading
+
+    def take(self, *, everything: bool) -> list[TrafficReading]:
+        """Remove and return the readings of ended connections, or all readings.
+
+        The largest come first, because the stream's rate limit may drop the rest.
+        """
+        ripe = [connection for connection, reading in self._readings.items() if everything or reading.has_ended]
+        return sorted(map(self._readings.pop, ripe), key=lambda reading: -reading.sent_bytes)

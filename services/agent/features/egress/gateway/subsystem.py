@@ -25,9 +25,8 @@ from services.agent.base.datapath.netlink.xfrm import read_outbound_selectors
 from services.agent.base.subsystem import Subsystem
 from services.agent.core.conntrack.gc import ConntrackGc
 from services.agent.core.nat.health import UNROUTED
-from services.agent.features.egress.gateway.desired import GroupPlan, is_ready, plan_group, withhold
+from services.agent.features.egress.gateway.desired import GroupPlan, is_ready, plan_group, respect_ipsec, withhold
 from services.agent.features.egress.gateway.host import read_host
-from services.agent.features.egress.gateway.ipsec import respect_ipsec
 from services.agent.features.egress.gateway.maps import GatewayMaps
 from services.agent.features.egress.gateway.peers import TICK_SECONDS, PeerSockets, PeerSync
 from services.agent.features.egress.policies import EgressPolicies, EgressReport

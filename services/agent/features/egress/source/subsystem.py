@@ -12,8 +12,8 @@ from cilia.contracts.tables import ONE_SHARD
 from cilia.runtime.process.lifecycle import Loop
 from services.agent.base.address import ipv4_to_int
 from services.agent.base.config import Config
+from services.agent.base.datapath.drift.loop import DECODED_PER_CHECK, throttle_check
 from services.agent.base.datapath.drift.reporter import Drift, summarise_drift
-from services.agent.base.datapath.drift.throttle import DECODED_PER_CHECK, throttle_check
 from services.agent.base.datapath.kernel import Kernel
 from services.agent.base.datapath.loader.devices import VXLAN
 from services.agent.base.subsystem import MapEntryCounters, Subsystem

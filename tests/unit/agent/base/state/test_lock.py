@@ -11,15 +11,14 @@ import pytest
 
 from cilia.contracts.ids import NodeName
 from cilia.runtime.files.formats import FORMAT_VERSION, UnsupportedFormat, check_json_format
+from services.agent.base import state as module
 from services.agent.base.config import Config
 from services.agent.base.errors import AgentAlreadyRunning, CannotStart
-from services.agent.base.state import lock as module
-from services.agent.base.state.lock import lock_node
-from services.agent.base.state.pin_format import FORMAT_LINK, check_pin_format
+from services.agent.base.state import FORMAT_LINK, check_pin_format, lock_node
 
 HOLDER = """
 import sys
-from services.agent.base.state import lock
+from services.agent.base import state as lock
 from services.agent.base.config import Config
 lock.ensure_bpffs = lambda: None
 state, pins, socket = sys.argv[1:]

@@ -10,7 +10,7 @@ from cilia.contracts.ids import NodeName
 from cilia.runtime.files.formats import FORMAT_VERSION
 from services.agent.base.config import Config
 from services.agent.base.errors import StateOwnerMismatch
-from services.agent.base.state.owner import StateOwner, claim_state, owner_file, read_owner
+from services.agent.base.state import StateOwner, claim_state, owner_file, read_owner
 
 
 def config(directory: Path) -> Config:

@@ -3,9 +3,8 @@
 import time
 
 from cilia.contracts.ids import NodeName
-from services.agent.core.flows.http.budget import RequestBudget
 from services.agent.core.flows.http.connections import Connections
-from services.agent.core.flows.http.requests import Consumers, RequestFlows
+from services.agent.core.flows.http.requests import Consumers, RequestBudget, RequestFlows
 from services.agent.core.flows.reader import DnsSource, EventReader, Unreported
 from tests.unit.agent.core.flows.test_metrics import Node
 from tests.unit.agent.core.flows.test_naming import PlainNames

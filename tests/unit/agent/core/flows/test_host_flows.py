@@ -10,7 +10,7 @@ from cilia.contracts.identities import Reserved
 from cilia.contracts.ids import Identity, NodeName
 from cilia.kernel.datapath.clock import UnixClock
 from services.agent.base.address import ip_to_int, pack_ip
-from services.agent.core.flows.guarded import is_guarded
+from services.agent.core.flows.export import is_guarded
 from services.agent.core.flows.naming import event_to_flow
 from services.recorder.flow_table import FlowTable, key_of, to_recorded_flow
 from tests.unit.agent.core.flows.test_aggregation import distinct, take, told

@@ -17,8 +17,7 @@ from cilia.runtime.concurrency.notify import Wakeup
 from cilia.runtime.errors import BadConfig
 from services.agent.base.address import ip_to_int, pack_ip
 from services.agent.core.conntrack.pairs import build_flow_key
-from services.agent.core.flows.http.reader import LogPipe, LogReader, poll_discarded_lines
-from services.agent.core.flows.http.secret_headers import SecretHeaders
+from services.agent.core.flows.http.reader import LogPipe, LogReader, SecretHeaders, poll_discarded_lines
 from services.agent.core.flows.reader import HTTP_QUEUE_FLOWS
 from services.agent.features.proxy.settings import ProxyConfig
 from tests.unit.agent.core.flows.access_log import START_US, Pipeline, line

@@ -18,7 +18,7 @@ from cilia.flows.hubble.reasons import REASON_NUMBERS
 from cilia.runtime.configuration.config import load
 from cilia.runtime.diagnostics.metrics import Metrics
 from cilia.runtime.errors import BadConfig, Unavailable
-from services.agent.core.flows.metric_context import Peer
+from services.agent.core.flows.metric_labels import Peer
 from services.agent.core.flows.metrics import LOOKUP_BATCH_SIZE, FlowMetrics
 from services.agent.core.flows.settings import FlowMetricsConfig
 from tests.fakes.clock import end, in_fake_time

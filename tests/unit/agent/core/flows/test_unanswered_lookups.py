@@ -5,7 +5,7 @@ import pytest
 from cilia.abi.enums import EventKind
 from cilia.abi.structs import Event
 from services.agent.base.address import parse_packed
-from services.agent.core.flows.unanswered_lookups import UnansweredLookups
+from services.agent.core.flows.dns_messages import UnansweredLookups
 
 SECOND = 10**9
 QUERY = Event.unpack(bytes(104))._replace(kind=EventKind.VERDICT, ifindex=7, destination=parse_packed("10.0.0.53"))

@@ -6,7 +6,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from cilia.contracts.ids import Identity
-from services.agent.core.ipcache.needed_peers import NeededPeers
+from services.agent.core.ipcache.peers import NeededPeers
 
 WEB, DB, A, B = map(Identity, (300, 301, 400, 401))
 

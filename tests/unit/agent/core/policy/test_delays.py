@@ -1,7 +1,7 @@
 """Tests how the agent measures the delay between a policy change and its enforcement."""
 
 from cilia.contracts.ids import Identity
-from services.agent.core.policy.delays import PolicyDelays
+from services.agent.core.policy.pending import PolicyDelays
 
 WEB, DB = Identity(300), Identity(301)
 

@@ -14,7 +14,7 @@ from services.agent.base.datapath.loader.settings import Dispatch
 from services.agent.core.balancer.settings import BalancerConfig
 from services.agent.core.routes.desired import RemotePrefix, Route
 from services.agent.core.routes.reconciler import routes_for
-from services.agent.programs.preflight.routing import describe_routing
+from services.agent.programs.preflight.network import describe_routing
 
 NET, VXLAN = 3, 4
 DEVICES = NodeDevices(2, NET, VXLAN, (5,), 1450, subnets={4: ip_network("192.0.2.0/24"), 6: ip_network("fd00::/64")})

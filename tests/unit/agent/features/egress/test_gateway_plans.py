@@ -10,9 +10,8 @@ from services.agent.base.address import parse_packed
 from services.agent.base.config import Config
 from services.agent.base.datapath.netlink.addresses import DeviceAddress
 from services.agent.base.datapath.netlink.xfrm import IpsecSelector
-from services.agent.features.egress.gateway.desired import is_ready, plan_group
+from services.agent.features.egress.gateway.desired import is_ready, plan_group, respect_ipsec
 from services.agent.features.egress.gateway.host import Host
-from services.agent.features.egress.gateway.ipsec import respect_ipsec
 
 NODES = tuple(GatewayNode(f"gw{each}", f"192.0.2.{each}") for each in (1, 2, 3))
 HOST = Host(

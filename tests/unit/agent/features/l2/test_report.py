@@ -9,8 +9,7 @@ from laboratory.service_maps import service_view
 from services.agent.base.address import parse_packed
 from services.agent.base.datapath.loader.uplinks import Segment
 from services.agent.features.announced_addresses import AddressReport
-from services.agent.features.l2.candidacy import EligibleAddresses
-from services.agent.features.l2.report import LinkState, report_address
+from services.agent.features.l2.candidacy import EligibleAddresses, LinkState, report_address
 
 ADDRESS = "203.0.113.1"
 ONE = {parse_packed(ADDRESS)}

@@ -18,7 +18,8 @@ from cilia.flows.relay.live import in_background
 from cilia.kernel.datapath.clock import UnixClock
 from services.agent.core.flows.namer import EventNamer
 from services.agent.core.flows.observers import Observers
-from services.agent.core.flows.records import backlog, exporter
+from services.agent.core.flows.records import exporter
+from services.agent.core.flows.records import meter as backlog
 from services.agent.core.flows.records.meter import TrafficMeter
 from tests.fakes.clock import in_fake_time, now
 from tests.unit.agent.core.flows.records.table import Table, ticks
