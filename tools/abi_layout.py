@@ -9,7 +9,6 @@ from dataclasses import dataclass, field
 from itertools import groupby
 
 from cilia.kernel.datapath.layout import Array, Integer, Member, Struct, Type
-from tools.abi_released import FIELD_ORDER
 
 LETTERS = {1: "B", 2: "H", 4: "I", 8: "Q"}
 TAKEN = frozenset({"count", "index", "of", "pack", "unpack", "unpack_each", "bool", "bytes", "int", "tuple"})
@@ -67,16 +66,9 @@ def is_padding(member: Member) -> bool:
     return member.name.startswith(PADDING)
 
 
-def is_added(struct: Struct, member: Member) -> bool:
-    """Return true if a member is newer than the released Python class of its struct."""
-    return struct.name in FIELD_ORDER and member.name not in FIELD_ORDER[struct.name]
-
-
 def python_members(struct: Struct) -> list[Member]:
-    """Return the members without padding, in the order of the fields of the Python class."""
-    released = FIELD_ORDER.get(struct.name, ())
-    members = [member for member in struct.members if not is_padding(member)]
-    return sorted(members, key=lambda member: released.index(member.name) if member.name in released else len(released))
+    """Return the members without padding, which are the fields of the Python class."""
+    return [member for member in struct.members if not is_padding(member)]
 
 
 def is_bytes(kind: Type) -> bool:
@@ -147,8 +139,7 @@ def flatten_members(struct: Struct, offset: int, access: str, flat: Flat) -> lis
                 at = offset + member.bit_offset // 8
                 expressions.append(flatten(member.type, at, f"{access}.{field_name(member.name)}", flat))
     flat.skip_to(offset + struct.size)
-    by_member = dict(zip((member for member in struct.members if not is_padding(member)), expressions, strict=True))
-    return [by_member[member] for member in python_members(struct)]
+    return expressions
 
 
 def _flatten_integer(kind: Integer, offset: int, access: str, flat: Flat) -> str:

@@ -13,12 +13,9 @@ from tools.abi_layout import (
     class_name,
     field_name,
     flatten_members,
-    is_added,
     is_bytes,
-    is_padding,
     python_members,
 )
-from tools.abi_released import FIELD_ORDER, RETIRED_DEFAULTS
 from tools.btf import MapDefinition, Variable
 
 REMARK = "Generated from BTF by tools/abi.py (make abi); don't edit."
@@ -70,7 +67,7 @@ def _render_struct(struct: Struct) -> str:
     flat = Flat()
     unpacked = flatten_members(struct, 0, "self", flat)
     fields = "\n".join(
-        f"    {field_name(member.name)}: {annotation(member.type)}{' = 0' * is_added(struct, member)}"
+        f"    {field_name(member.name)}: {annotation(member.type)}"
         + f"  # {c_name(member.type)}"
         + (f" : {member.bit_width}" if member.bit_width else "")
         for member in python_members(struct)
@@ -181,9 +178,7 @@ def render_offsets(structs: Iterable[Struct]) -> str:
         f'"""Offsets of members in the structs of the data plane, in bytes.\n\n{REMARK}\n"""\n\nfrom enum import IntEnum\n'
     ]
     for struct in sorted(structs, key=lambda one: one.name):
-        # A released member keeps its offset constant even if it is now a bitfield.
-        released = FIELD_ORDER.get(struct.name, ())
-        members = [one for one in struct.members if not is_padding(one) and (not one.bit_width or one.name in released)]
+        members = [one for one in python_members(struct) if not one.bit_width]
         if is_bytes(struct) or not members:
             continue
         lines = "\n".join(f"    {member.name.upper()} = {member.bit_offset // 8}" for member in members)
@@ -195,7 +190,6 @@ def render_offsets(structs: Iterable[Struct]) -> str:
 def render_defaults(variables: Iterable[Variable]) -> str:
     """Return the source of defaults.py."""
     lines = [f"{one.name.upper()}: Final = {_default(one)}" for one in variables]
-    lines += [f"{name}: Final = {value}" for name, value in RETIRED_DEFAULTS.items()]
     head = f'"""Default values of the data plane settings (bpf/lib/base/config.h).\n\n{REMARK}\n"""\n'
     return f"{head}\nfrom typing import Final\n\n" + "\n".join(lines) + "\n"
 

@@ -105,7 +105,6 @@ class CtSideOffset(IntEnum):
     TRACED = 28
     MAC = 32
     TCP_FLAGS = 38
-    IS_QUEUED = 39
     ACKNOWLEDGED = 40
     FIN = 44
 
@@ -756,11 +755,6 @@ class PolicyVersionOffset(IntEnum):
     """Members of ``struct policy_version``."""
 
     REVISION = 0
-    SET = 4
-    AUDIT = 4
-    NAMED_ONLY = 4
-    EVERY_POD = 4
-    SHAPES = 5
 
 
 class ProxyUserOffset(IntEnum):

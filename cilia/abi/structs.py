@@ -181,9 +181,9 @@ class CtSide(NamedTuple):
     mac: bytes  # __u8[6]
     tcp_flags: int  # __u8
     is_queued: int  # __u8 : 1
+    kind: int  # __u8 : 7
     acknowledged: int  # __u32
     fin: int  # __u32
-    kind: int = 0  # __u8 : 7
 
     def pack(self) -> bytes:
         return CT_SIDE_FORMAT.pack(
@@ -204,7 +204,7 @@ class CtSide(NamedTuple):
     def of(cls, v: tuple[Any, ...]) -> Self:
         """Build from the values of the flat format."""
         return tuple.__new__(
-            cls, [v[0], v[1], v[2], v[3], ntohl(v[4]), v[5], v[6], v[7], v[8] & 0x1, v[9], v[10], v[8] >> 1 & 0x7F]
+            cls, [v[0], v[1], v[2], v[3], ntohl(v[4]), v[5], v[6], v[7], v[8] & 0x1, v[8] >> 1 & 0x7F, v[9], v[10]]
         )
 
     @classmethod
@@ -363,9 +363,9 @@ class CtEntry(NamedTuple):
                             v[27],
                             v[28],
                             v[29] & 0x1,
+                            v[29] >> 1 & 0x7F,
                             v[30],
                             v[31],
-                            v[29] >> 1 & 0x7F,
                         ],
                     ),
                     tuple.__new__(
@@ -380,9 +380,9 @@ class CtEntry(NamedTuple):
                             v[38],
                             v[39],
                             v[40] & 0x1,
+                            v[40] >> 1 & 0x7F,
                             v[41],
                             v[42],
-                            v[40] >> 1 & 0x7F,
                         ],
                     ),
                 ),
@@ -508,9 +508,9 @@ class Ct4Slot(NamedTuple):
                                     v[32],
                                     v[33],
                                     v[34] & 0x1,
+                                    v[34] >> 1 & 0x7F,
                                     v[35],
                                     v[36],
-                                    v[34] >> 1 & 0x7F,
                                 ],
                             ),
                             tuple.__new__(
@@ -525,9 +525,9 @@ class Ct4Slot(NamedTuple):
                                     v[43],
                                     v[44],
                                     v[45] & 0x1,
+                                    v[45] >> 1 & 0x7F,
                                     v[46],
                                     v[47],
-                                    v[45] >> 1 & 0x7F,
                                 ],
                             ),
                         ),
@@ -691,9 +691,9 @@ class Ct6Slot(NamedTuple):
                                     v[32],
                                     v[33],
                                     v[34] & 0x1,
+                                    v[34] >> 1 & 0x7F,
                                     v[35],
                                     v[36],
-                                    v[34] >> 1 & 0x7F,
                                 ],
                             ),
                             tuple.__new__(
@@ -708,9 +708,9 @@ class Ct6Slot(NamedTuple):
                                     v[43],
                                     v[44],
                                     v[45] & 0x1,
+                                    v[45] >> 1 & 0x7F,
                                     v[46],
                                     v[47],
-                                    v[45] >> 1 & 0x7F,
                                 ],
                             ),
                         ),
@@ -3311,16 +3311,16 @@ class Packet(NamedTuple):
     fragment_id: int  # __be32
     identity: int  # __u32
     tunnel: int  # __be32
+    sequence: int  # __be32
     acknowledged: int  # __be32
+    icmp_code: int  # __u8
+    is_from_envoy: int  # __u8
+    is_forwarded: int  # __u8
+    is_direct: int  # __u8
     frontend: bytes  # struct address
     frontend_port: int  # __be16
     client_port: int  # __be16
     translation: int  # __u32
-    sequence: int = 0  # __be32
-    icmp_code: int = 0  # __u8
-    is_from_envoy: int = 0  # __u8
-    is_forwarded: int = 0  # __u8
-    is_direct: int = 0  # __u8
 
     def pack(self) -> bytes:
         return PACKET_FORMAT.pack(
@@ -3376,16 +3376,16 @@ class Packet(NamedTuple):
                 ntohl(v[14]),
                 v[15],
                 ntohl(v[16]),
-                ntohl(v[18]),
-                v[23],
-                ntohs(v[24]),
-                ntohs(v[25]),
-                v[26],
                 ntohl(v[17]),
+                ntohl(v[18]),
                 v[19],
                 v[20],
                 v[21],
                 v[22],
+                v[23],
+                ntohs(v[24]),
+                ntohs(v[25]),
+                v[26],
             ],
         )
 
@@ -3480,9 +3480,9 @@ class PolicyVersion(NamedTuple):
     audit: int  # __u32 : 1
     named_only: int  # __u32 : 2
     every_pod: int  # __u32 : 2
+    has_names: int  # __u32 : 1
+    proxied: int  # __u32 : 2
     shapes: int  # __u32 : 18
-    has_names: int = 0  # __u32 : 1
-    proxied: int = 0  # __u32 : 2
 
     def pack(self) -> bytes:
         return POLICY_VERSION_FORMAT.pack(
@@ -3507,9 +3507,9 @@ class PolicyVersion(NamedTuple):
                 v[1] >> 1 & 0x1,
                 v[1] >> 2 & 0x3,
                 v[1] >> 4 & 0x3,
-                v[1] >> 14 & 0x3FFFF,
                 v[1] >> 6 & 0x1,
                 v[1] >> 7 & 0x3,
+                v[1] >> 14 & 0x3FFFF,
             ],
         )
 
@@ -3572,9 +3572,9 @@ class PolicySlot(NamedTuple):
                         v[1] >> 1 & 0x1,
                         v[1] >> 2 & 0x3,
                         v[1] >> 4 & 0x3,
-                        v[1] >> 14 & 0x3FFFF,
                         v[1] >> 6 & 0x1,
                         v[1] >> 7 & 0x3,
+                        v[1] >> 14 & 0x3FFFF,
                     ],
                 ),
                 tuple.__new__(
@@ -3585,9 +3585,9 @@ class PolicySlot(NamedTuple):
                         v[3] >> 1 & 0x1,
                         v[3] >> 2 & 0x3,
                         v[3] >> 4 & 0x3,
-                        v[3] >> 14 & 0x3FFFF,
                         v[3] >> 6 & 0x1,
                         v[3] >> 7 & 0x3,
+                        v[3] >> 14 & 0x3FFFF,
                     ],
                 ),
                 v[4],

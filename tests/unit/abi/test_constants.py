@@ -67,7 +67,7 @@ def test_control_plane_entry_limits_equal_bpf_map_sizes(layout: MapLayout[Any, A
 
 
 def test_bpf_struct_field_offsets_match_packed_bytes() -> None:
-    version = structs.PolicyVersion(0, 0, 0, 0, 0, 0)
+    version = structs.PolicyVersion.unpack(bytes(8))
     slot = structs.PolicySlot(version, version._replace(revision=0x11111111), 0x22222222, 0x33333333).pack()
     for offset, expected in (
         (offsets.PolicySlotOffset.NEXT, b"\x11" * 4),

@@ -9,7 +9,6 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from cilia.abi import structs
 from cilia.abi.kinds import MapKind
 from cilia.kernel.datapath.errors import UnsupportedType
 from cilia.kernel.datapath.layout import Array, Enum, Integer, Member, Struct, Type
@@ -143,9 +142,3 @@ def test_generated_abi_default_values_have_their_declared_types() -> None:
 def test_abi_generator_rejects_bpf_config_variable_of_struct_type() -> None:
     with pytest.raises(UnsupportedType, match="struct port_pair ports"):
         render_defaults([Variable("ports", PAIR, bytes(4))])
-
-
-def test_generated_class_keeps_released_field_order_when_c_struct_gains_member() -> None:
-    side = structs.CtSide(1, 60, 2, 3, 4, 5, bytes(6), 0x10, 1, 7, 8)
-    assert (side.ifindex, side.is_queued, side.acknowledged, side.fin, side.kind) == (3, 1, 7, 8, 0)
-    assert structs.CtSide.unpack(side._replace(kind=3).pack()) == (*side[:-1], 3)

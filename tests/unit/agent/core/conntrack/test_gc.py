@@ -32,7 +32,7 @@ def flow(
     born: int = 0,
 ) -> tuple[int, CtEntry]:
     one, other = (
-        CtSide(packets, 60, 0, 0, 0, 0, bytes(6), each, 0, 0, 0) for packets, each in zip((1, 0), flags, strict=True)
+        CtSide(packets, 60, 0, 0, 0, 0, bytes(6), each, 0, 0, 0, 0) for packets, each in zip((1, 0), flags, strict=True)
     )
     return (
         protocol,

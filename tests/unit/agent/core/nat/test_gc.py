@@ -13,7 +13,7 @@ from tests.unit.agent.maps import FakeObjects
 POD, NODE, WORLD = (pack_ip(ip_to_int(address)) for address in ("10.1.0.5", "192.0.2.1", "198.51.100.7"))
 KEY = NatKey(WORLD, POD, 443, 40_000, 6, 0)
 VALUE = NatEntry(7, 0, 1, 5, 61_000, NODE, 0)
-SIDE = CtSide(1, 60, 0, 0, 0, 0, bytes(6), 0, 0, 0, 0)
+SIDE = CtSide(1, 60, 0, 0, 0, 0, bytes(6), 0, 0, 0, 0, 0)
 ENTRY = CtEntry(
     1, 0, (1, 0), (0, 0), (300, 301), 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, (0, 0), 0, (SIDE, SIDE), CtTwin(bytes(16), 0, 0), 0
 )
