@@ -15,7 +15,6 @@ import logging
 from collections.abc import Awaitable, Callable, Collection, Iterable, Iterator, Mapping
 from contextlib import nullcontext
 from dataclasses import dataclass, field
-from heapq import nsmallest
 from typing import Final
 
 from cilia.bus import Bus
@@ -29,6 +28,7 @@ from cilia.kernel.datapath.errors import MapFull
 from cilia.runtime.concurrency.notify import AsyncSignal, Wakeup
 from cilia.runtime.concurrency.time_slice import TimeSlice
 from cilia.runtime.errors import Failure, Refused, Unavailable
+from cilia.runtime.text.lists import join_few
 from cilia.table.subscriber import TableSubscriber
 from services.agent.base.address import Prefix, ip_to_int
 from services.agent.base.datapath.drift.loop import differences, read_between_writes
@@ -49,7 +49,6 @@ MAX_UNLISTED_NODES: Final = 64
 """Up to this cluster size, all nodes must confirm if the policy component does not respond."""
 MAX_REMEMBERED: Final = 8192
 """Number of identities whose revisions are remembered."""
-MAX_LISTED_NAMES: Final = 3
 MANY_NODES: Final = 1024
 """Only LARGE_RETRIES pods at a time ask more nodes than this again."""
 LARGE_RETRIES: Final = 2
@@ -132,8 +131,9 @@ class TrafficHolds:
         if pods := [pod.full_name for pod in self._endpoints if pod.id in self._holds or pod.id in self._inherited]:
             nodes = set[str]().union(*(hold.nodes for hold in self._holds.values()))
             peers = "pods and firewalled hosts" if self._has_host_firewall else "pods"
+            where = join_few(sorted(nodes)) or "other nodes"
             yield (
-                f"traffic between {_join_few(pods)} and the {peers} on {_join_few(nodes) or 'other nodes'} is dropped "
+                f"traffic between {join_few(sorted(pods))} and the {peers} on {where} is dropped "
                 "(peer-not-ready) until the agents there confirm which policy rules apply; check those agents"
             )
 
@@ -334,11 +334,6 @@ class TrafficHolds:
         if self.table.replace(endpoint, blocks) and (pod := self._endpoints.get(endpoint)):
             for address in pod.address_ints:
                 self._renew_flows(address)
-
-
-def _join_few(names: Collection[str]) -> str:
-    more = f" (and {len(names) - MAX_LISTED_NAMES} more)" if len(names) > MAX_LISTED_NAMES else ""
-    return ", ".join(nsmallest(MAX_LISTED_NAMES, names)) + more
 
 
 # Finds the nodes that must confirm a pod's identity, and requests their confirmations.
