@@ -18,8 +18,7 @@ from cilia.flows.relay.live import in_background
 from cilia.kernel.datapath.clock import UnixClock
 from services.agent.core.flows.namer import EventNamer
 from services.agent.core.flows.observers import Observers
-from services.agent.core.flows.records import exporter
-from services.agent.core.flows.records import meter as backlog
+from services.agent.core.flows.records import exporter, meter
 from services.agent.core.flows.records.meter import TrafficMeter
 from tests.fakes.clock import in_fake_time, now
 from tests.unit.agent.core.flows.records.table import Table, ticks
@@ -31,7 +30,7 @@ NODE = NodeName("node1")
 
 @pytest.fixture(autouse=True)
 def clocks(monkeypatch: pytest.MonkeyPatch) -> SimpleNamespace:
-    clocks = SimpleNamespace(time=now, monotonic=now, thread_time=lambda: 0.0)
+    clocks = SimpleNamespace(time=now, time_ns=lambda: int(now() * 1e9), monotonic=now, thread_time=lambda: 0.0)
     monkeypatch.setattr(exporter, "time", clocks)
     return clocks
 
@@ -143,7 +142,7 @@ async def test_connection_stats_export_over_limit_keeps_largest_connections(monk
 async def test_full_connection_stats_backlog_is_flushed_early_despite_failed_scan(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setattr(backlog, "MAX_READINGS", 4)
+    monkeypatch.setattr(meter, "MAX_READINGS", 4)
     async with running() as node:
         records = node.observe(60)
         await node.go_on(1)
