@@ -65,9 +65,8 @@ class Bus:
     """This client has left its queue groups; see :meth:`set_withdrawn`."""
     _warnings: frozenset[str] = frozenset()
 
-    def __init__(self, client: Link, subjects: Subjects, *, has_tls: bool = True) -> None:
+    def __init__(self, client: Link, subjects: Subjects) -> None:
         self._client = client
-        self.has_tls = has_tls
         self.subjects = subjects
         self.counters = BusCounters()
         self.refusals = Refusals()
@@ -329,7 +328,7 @@ class Bus:
         if isinstance(error, nats.errors.SlowConsumerError):
             self.counters.slow_consumer_drops += 1
         elif self.refusals.note_probe(str(error)):
-            log.debug("an optional NATS subject is not permitted: %s", error)
+            log.debug("a probed NATS subject is not permitted: %s", error)
         elif self.refusals.note(str(error)):
             self.counters.refusals += 1
             log.warning("the bus refuses an operation that this client's NATS credentials do not permit: %s", error)

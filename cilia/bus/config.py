@@ -58,11 +58,6 @@ class BusConfig(Struct, frozen=True, kw_only=True):
         files = {"ca_file": self.ca_file, "certificate_file": self.certificate_file, "key_file": self.key_file}
         return choose_credentials("nats", self.tls, files)
 
-    @property
-    def has_tls(self) -> bool:
-        """Return True if these settings require TLS."""
-        return self.credentials is not None or any(url.startswith(("tls:", "wss:")) for url in self.urls)
-
 
 def authentication(config: BusConfig) -> dict[str, object]:
     """Return the nats-py options that authenticate the client."""

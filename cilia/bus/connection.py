@@ -45,7 +45,7 @@ async def connect_bus(config: BusConfig, *, cluster: str, name: str) -> AsyncIte
         Unavailable: No server accepted the client within ``config.connect_seconds``.
     """
     async with _open_link(config) as client:
-        bus = Bus(client, _make_subjects(cluster), has_tls=config.has_tls)
+        bus = Bus(client, _make_subjects(cluster))
         try:
             await _connect_in_time(client, bus, config, name)
         except (TimeoutError, nats.errors.Error, OSError) as error:
@@ -72,7 +72,7 @@ async def open_bus(config: BusConfig, *, cluster: str, name: str) -> AsyncIterat
     Until the first connection, requests and publications raise Unavailable, and subscriptions wait.
     """
     async with _open_link(config) as client:
-        bus = Bus(client, _make_subjects(cluster), has_tls=config.has_tls)
+        bus = Bus(client, _make_subjects(cluster))
         connecting = asyncio.create_task(_connect_with_retry(client, bus, config, name), name="first connection")
         try:
             yield bus

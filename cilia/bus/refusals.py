@@ -7,7 +7,7 @@ module, the caller would just wait until its timeout.
 import asyncio
 import re
 from collections import defaultdict
-from collections.abc import AsyncIterator, Callable
+from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from typing import Final
 
@@ -30,20 +30,15 @@ class Refusals:
         """
         self.probes: dict[str, bool] = {}
         """Subject of a trial subscription -> whether it is permitted so far."""
-        self.optional: dict[str, Callable[[], None]] = {}
-        """Subject of a subscription that health does not depend on -> callback for its denial."""
         self._waiting: dict[str, set[asyncio.Timeout]] = defaultdict(set)
 
     def note_probe(self, error: str) -> bool:
-        """Record the denial of a trial or optional subscription; return False for other errors."""
+        """Record the denial of a trial subscription; return False for other errors."""
         found = _REFUSAL_RE.search(error)
         subject = found[2] if found and found[1] == "subscription" else ""
-        if subject in self.probes:
-            self.probes[subject] = False
-        elif subject in self.optional:
-            self.optional[subject]()
-        else:
+        if subject not in self.probes:
             return False
+        self.probes[subject] = False
         return True
 
     def note(self, error: str) -> bool:

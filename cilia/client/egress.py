@@ -32,7 +32,7 @@ class EgressGatewayView(Struct, frozen=True):
 
 
 async def read_egress_policies(session: Session) -> dict[str, EgressPolicy] | None:
-    """Return the policies by name; None if the feature is off, or the component is too old."""
+    """Return the policies by name; None if the feature is off."""
     found = await session.call(PROCESS_SETTINGS_GET.of(EGRESS.owner), Empty())
     is_on = any((each.name, each.value) == ("egress_gateway", "true") for each in found.settings)
     return await session.read(EGRESS) if is_on else None

@@ -80,7 +80,7 @@ def list_stragglers(status: EncryptionStatus) -> str:
 
 
 async def find_status(session: Session) -> EncryptionStatus | None:
-    """Request the status once; return None if ipam is old or down, or the call is not permitted."""
+    """Request the status once; return None if ipam is down, or the call is not permitted."""
     try:
         response = await poll_status(session)
     except Refused:

@@ -37,7 +37,7 @@ async def list_hosts(session: Session, nodes: Iterable[NodeName] = ()) -> list[H
 
 
 async def find_hosts(session: Session) -> list[Host] | None:
-    """Return all nodes; None if the host firewall is off, or the components are too old for it."""
+    """Return all nodes; None if the host firewall is off, or its component is down."""
     try:
         return await list_hosts(session)
     except NoResponders:

@@ -40,8 +40,6 @@ AGENT_EVENTS: Final = Channel("events", lambda subjects: subjects.events("{node}
 """An agent publishes its new events, at most once per second."""
 DRIFT: Final = Channel("drift", lambda subjects: subjects.drift("{node}"), ForeignChange)
 """An agent has repaired kernel state that another program changed."""
-OLD_DRIFT: Final = Channel("audit", lambda subjects: subjects.audit("{node}"), ForeignChange)
-"""The old subject of ``drift``. It carries a copy of each message on a bus without TLS."""
 OBSERVE: Final = Channel("observe", lambda subjects: subjects.observe(), ObserveFlows, is_inbound=True)
 """A client selects the flows of a stream, and repeats that every second."""
 STREAM_FLOWS: Final = Channel("flow.stream", lambda subjects: subjects.flow("{stream}", "{node}"), FlowBatch)

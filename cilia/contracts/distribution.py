@@ -9,7 +9,7 @@ for all tables in :mod:`cilia.contracts.tables`.
 
 In the shared form of ``resolved``, all messages have the negated epoch. Both forms describe the
 same history, so only the magnitude orders them, but changes apply only to rows of the same sign.
-Older subscribers discard such messages as outdated, and older publishers respond with all rows.
+A subscriber that knows only the flat form discards such messages as outdated.
 """
 
 from typing import Generic, TypeVar

@@ -149,7 +149,7 @@ class Plan(Message, frozen=True):
 
     @property
     def known_orders(self) -> tuple[tuple[Phase, int], ...]:
-        """The orders. Older releases store none, so the time of their latest step counts."""
+        """The orders. A stored plan may have none; the time of its latest step then counts."""
         return self.orders or (((self.target.phase, self.changed_ns),) if self.changed_ns else ())
 
     @property
@@ -303,7 +303,7 @@ class NodeEncryption(Message, frozen=True):
     """WireGuard implementation, ``kernel`` or ``wireguard-go``; empty if the node has no device."""
     devices: tuple[DeviceState, ...] = ()
     trial: TrialResult | None = None
-    """Set only in the response to a request for a trial. Older agents run no trials."""
+    """Set only in the response to a request for a trial."""
 
 
 class ChangeEncryption(Message, frozen=True):

@@ -2,8 +2,6 @@
 
 from enum import StrEnum
 
-from msgspec.structs import force_setattr
-
 from cilia.contracts.calls import OBSERVERS, Call
 from cilia.contracts.direction import Direction
 from cilia.contracts.host_policy import HostFirewall
@@ -91,7 +89,7 @@ class Criterion(StrEnum):
     PORT = "port"
     REQUEST = "request"
     """The HTTP request or TLS server name. This value and its mismatch kinds occur only if the
-    caller gave a request, so older clients never receive them.
+    caller gave a request.
     """
 
 
@@ -124,15 +122,8 @@ class Mismatch(Message, frozen=True):
     kind: MismatchKind
     wanted: str
     found: str
-    end: str = ""
-    what: str = ""
-    """Copies of ``criterion`` and ``kind`` under their old names."""
     is_about_names: bool = False
-    """DNS names differ. ``kind`` is then ``entity``, because older clients reject unknown kinds."""
-
-    def __post_init__(self) -> None:
-        force_setattr(self, "end", str(self.criterion))
-        force_setattr(self, "what", str(self.kind))
+    """DNS names differ. ``kind`` is then ``entity``, because clients reject unknown kinds."""
 
 
 class NearRule(Message, frozen=True):
@@ -190,8 +181,6 @@ class Side(Message, frozen=True):
     """The flow is denied for the given reason, but audit mode forwards and reports it."""
     services: tuple[str, ...] = ()
     """Services that the rules refer to and that have the peer as a backend."""
-    remedy: str = ""
-    """Copy of ``suggestion`` under its old name."""
     notes: tuple[str, ...] = ()
     """Sentences about how the verdict depends on DNS, HTTP and TLS."""
     needs_names: bool = False
@@ -222,10 +211,6 @@ class Side(Message, frozen=True):
     """Name of the node's guarded flow that no rule can deny. ``because`` is ``not-enforced``."""
     tiers: tuple[TierStep, ...] = ()
     """The flow's path through the tiers; empty if no ClusterNetworkPolicy concerns this side."""
-
-    def __post_init__(self) -> None:
-        force_setattr(self, "suggestion", self.suggestion or self.remedy)
-        force_setattr(self, "remedy", self.suggestion)
 
 
 class BackendVerdict(Message, frozen=True):

@@ -7,8 +7,8 @@ from cilia.contracts.flow_events import Flow, FlowKind
 
 ALL_KINDS: Final = tuple(FlowKind)
 """All kinds of flow event. In a filter with exactly these ``kinds``, ``direction`` means the
-direction of the connection (:func:`has_direction`). This is not a separate field, because older
-agents must compute the same stream name from the filter.
+direction of the connection (:func:`has_direction`). Agents compute the stream name from the
+filter, so a separate field would take two releases.
 """
 _OUTWARD_HOOKS: Final = frozenset({"from-pod", "to-overlay", "to-uplink"})
 

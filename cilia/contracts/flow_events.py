@@ -160,7 +160,7 @@ class PolicyMatch(StrEnum):
     """What the deciding rule selects: the peer (L3), the port (L4), or only the protocol."""
 
     NONE = "none"
-    """No rule matches, so the default deny applies. Older agents report nothing else."""
+    """No rule matches, so the default deny applies."""
     L3_ONLY = "l3-only"
     L3_L4 = "l3-l4"
     L4_ONLY = "l4-only"
@@ -366,7 +366,7 @@ class FlowBatch(Message, frozen=True):
     """The agent does not serve this stream, because of its limit of streams or ``problem``."""
     position: StreamPosition | None = None
     """Position of the batch in an observer's stream. It is None if the batch belongs to no such
-    stream, or if the agent is too old to report it.
+    stream.
     """
     problem: str = ""
     """Why the agent refuses a named stream."""
@@ -494,8 +494,8 @@ class ObserveFlows(Message, frozen=True, omit_defaults=True):
     def with_dns(self) -> "ObserveFlows":
         """Return an announcement that also requests the DNS flows that match these filters.
 
-        The request is encoded as an extra group of filters that matches every flow. It is not a
-        separate field, because older agents must compute the same :attr:`stream`.
+        The request is encoded as an extra group of filters that matches every flow. Agents compute
+        :attr:`stream` from the filters, so a separate field would take two releases.
         """
         return self if self.wants_dns else msgspec.structs.replace(self, required=(*self.required, ANY_WITH_DNS))
 
@@ -552,7 +552,7 @@ class RingState(Message, frozen=True):
     oldest_ns: Natural = 0
     now_ns: Natural = 0
     run: AgentRun | None = None
-    """The agent process that owns the ring; None if the agent is too old to report it."""
+    """The agent process that owns the ring."""
 
     @property
     def overwritten(self) -> int:
@@ -593,7 +593,7 @@ class RecalledFlows(Message, frozen=True):
     caveat: str = ""
     """Explains why the history may lack flows of the requested period."""
     gaps: tuple[HistoryGap, ...] | None = None
-    """The history's gaps that overlap this page. None from agents and from older histories."""
+    """The history's gaps that overlap this page. None from agents, and after a failure."""
     whole_nodes: tuple[NodeName, ...] = ()
     """Nodes whose very first flow is in the history, so that ``since_ns`` does not apply to them.
     Only the first page of a request that starts before ``since_ns`` lists them.

@@ -93,13 +93,9 @@ class RecordFlows(NodeMessage, frozen=True):
     lost: int = 0
     """Number of distinct flows that the agent dropped for lack of capacity."""
     queries: tuple[DistinctFlow, ...] = ()
-    """Flows that count DNS queries. They are separate from ``flows``, because an older recorder
-    would count them as connections.
-    """
+    """Flows that count DNS queries. ``flows`` has only those that count connections."""
     requests: tuple[DistinctFlow, ...] = ()
-    """Flows that count HTTP requests or TLS connections. They are separate from ``flows``, so that
-    an older recorder ignores them.
-    """
+    """Flows that count HTTP requests or TLS connections."""
 
 
 class RecordedPeer(Message, frozen=True, omit_defaults=True):

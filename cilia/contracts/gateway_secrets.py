@@ -40,5 +40,5 @@ def access_keys(keys: Keys) -> str:
 
 
 def check_keys(keys: Keys) -> str:
-    """Return the prefix of the :class:`SecretCheck` records, which older etcd roles permit too."""
+    """Return the prefix of the :class:`SecretCheck` records."""
     return f"{keys.progress(Role.POLICY)}/gateway-secrets/"

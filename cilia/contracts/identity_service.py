@@ -145,7 +145,7 @@ class PodsLocated(Message, frozen=True):
     """The earlier pods of each address, oldest first."""
     total: int | None = None
     """Number of all endpoints, in response to a search. None means that the caller must read the
-    table, because too many endpoints match or the component is too old to search.
+    table, because too many endpoints match.
     """
     has_more: bool = False
     """The search has another page."""

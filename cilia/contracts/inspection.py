@@ -136,7 +136,7 @@ class PolicySummary(Message, frozen=True):
     authenticating: tuple[str, ...] = ()
     """The first 100 enforced policies that require authentication and select an endpoint."""
     settings: EngineSettings | None = None
-    """None if the component is of an earlier release."""
+    """The settings that affect verdicts."""
 
 
 class FindIsolation(Message, frozen=True):

@@ -80,9 +80,7 @@ class Registered(Message, frozen=True):
     revision: Revision
     """The etcd revision at which this response was true."""
     encryption: Plan | None = None
-    """The cluster's encryption plan, read after the node's row was written; None if ipam is too old
-    to support encryption.
-    """
+    """The cluster's encryption plan, read after the node's row was written."""
     is_recovering: bool = False
     """etcd has lost data, so a row without keys does not mean that the node was removed."""
 

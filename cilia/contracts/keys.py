@@ -155,7 +155,7 @@ class ExportKeys:
         self.gateways = self.root + "gateways"
         self.announcement = self.root + "announce/"
         """Never stored. A remote cluster announces its ``Gateways`` by reading this prefix followed
-        by their JSON, which a gateway of an older release answers like any missing key.
+        by their JSON. The read is answered like that of any missing key.
         """
 
 
@@ -254,8 +254,6 @@ class Keys:
     def former_grant(self, node: NodeName) -> str:
         """Key of the blocks last granted to a node."""
         return self.former_grants + node
-
-    held = former_grant  # its old name
 
     def stale_node(self, node: NodeName) -> str:
         """Key that marks a node as stale."""

@@ -99,8 +99,7 @@ class ObjectsGot(Message, frozen=True):
     conditions: dict[str, tuple[Condition, ...]] = {}
     """With the pools: object key -> conditions, of all objects that have any."""
     sharing: dict[str, Sharing] | None = None
-    """Summaries of backends, by the Service's ``namespace/name``; None if they were not requested,
-    or if the component is too old to provide them.
+    """Summaries of backends, by the Service's ``namespace/name``; None if they were not requested.
     """
     documents: dict[str, PolicyObject] = {}
     """The page's objects whose kinds have an edition (:mod:`.kinds`), by key."""

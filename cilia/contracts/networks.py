@@ -76,10 +76,6 @@ class NetworkMembership(Message, frozen=True):
         values |= {NETWORK_PREFIX + quote(each.name, safe=""): "true" for each in self.networks}
         return frozenset(str(Label(DEFAULT_SOURCE, key, value)) for key, value in values.items() if value)
 
-    def is_honoured_by(self, labels: Iterable[str]) -> bool:
-        """Return False if an endpoint lacks its isolation, because its agent is too old."""
-        return not self.isolation or self.labels <= set(labels)
-
 
 def network_labels(labels: Iterable[str]) -> set[str]:
     """Return the security labels that record a membership."""

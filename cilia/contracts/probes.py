@@ -37,7 +37,7 @@ class Probe(Message, frozen=True):
     node_echo_port: int = 0
     """Port that ``node_listens`` opened; 0 if that was not requested or the port is in use."""
     serves_applications: bool = False
-    """The probe serves DNS and HTTP, and its agent knows ``dns_name`` and ``http_path``."""
+    """Always true. Without it, the command line of 0.4 skips its DNS and HTTP steps."""
 
 
 class ProbeProtocol(StrEnum):

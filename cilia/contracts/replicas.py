@@ -47,7 +47,9 @@ class ReplicaStatus(Message, frozen=True):
     expects_hubble: bool = False
     """The installation includes the hubble component. Only the operator reports this."""
     can_share_rules: bool = False
-    """The replica can publish resolved policy in the shared form. Only policy reports this."""
+    """The replica can publish resolved policy in the shared form. Policy replicas of 0.4 use that
+    form only if all report this.
+    """
 
 
 REPLICA_STATUS = Call("*", "status", Empty, ReplicaStatus, OBSERVERS)

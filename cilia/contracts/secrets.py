@@ -88,7 +88,7 @@ class SecretsListed(Message, frozen=True):
 
     secrets: tuple[SecretSummary, ...] = ()
     for_gateways: bool = False
-    """These are the copies for gateways. An older replica lists the policies' secrets instead."""
+    """These are the copies for gateways."""
 
 
 class ListSecrets(Message, frozen=True):

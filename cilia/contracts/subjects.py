@@ -69,7 +69,7 @@ class Subjects:
     def pod_changes(self) -> str:
         """Subject of :class:`~.identity_service.PodsChanged`.
 
-        It is below ``beacon``, so that the agents' permissions of every release include it.
+        It is below ``beacon``, which the agents' permissions include.
         """
         return f"{self._prefix}.beacon.pods.changed"
 
@@ -101,10 +101,6 @@ class Subjects:
     def drift(self, node: str = "*") -> str:
         """Subject of the drift events of a node's agent."""
         return f"{self._prefix}.drift.{node}"
-
-    def audit(self, node: str = "*") -> str:
-        """Old subject of drift events. It carries a copy of each on a bus without TLS."""
-        return f"{self._prefix}.audit.{node}"
 
     def events(self, node: str = "*") -> str:
         """Subject of the events of a node's agent."""

@@ -48,7 +48,7 @@ class Workload(Row, frozen=True):
     gateway: str = ""
     """ID of the gateway whose replica the pod is."""
     gateway_namespace_labels: Pairs = ()
-    """Labels of that gateway's namespace. An older agent sees an ordinary pod without them."""
+    """Labels of that gateway's namespace."""
     host_addresses: tuple[str, ...] = ()
     """The addresses of a pod with ``hostNetwork``, which has no endpoint; empty for other pods."""
     is_router: bool = False

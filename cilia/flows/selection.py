@@ -255,12 +255,6 @@ def size_problem(wanted: ObserveFlows) -> str:
     )
 
 
-def filters_by_name(wanted: ObserveFlows) -> bool:
-    """Return True if a filter has DNS names, which older agents and flow histories ignore."""
-    filters = chain(wanted.filters, wanted.excluded, *wanted.required)
-    return any(each.queries or each.source.names or each.destination.names or each.either.names for each in filters)
-
-
 def _count_values(wanted: FlowFilter | PeerFilter) -> int:
     fields = astuple(wanted)
     listed = sum(1 + str(value).count(",") for field in fields if isinstance(field, tuple) for value in field)

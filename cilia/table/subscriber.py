@@ -69,8 +69,6 @@ class TableSubscriber(Generic[K, V]):
         loads_in_parts: bool = False,
         random: Random | None = None,
         clock: Callable[[], float] = time.monotonic,
-        holder: str = "",
-        gather_seconds: float = 0.0,
     ) -> None:
         """Create a subscriber.
 
@@ -83,10 +81,9 @@ class TableSubscriber(Generic[K, V]):
                 responders, it is only retried after a beacon arrives.
             loads_in_parts: Load many new shards in parts, each after the reader has taken the
                 previous one. This saves memory if the reader calls :meth:`release_rows`.
-            holder, gather_seconds: The old names of ``name`` and ``assembly_seconds``.
         """
         self._bus = bus
-        self._name = name or holder
+        self._name = name
         self._table = table
         self._is_optional = is_optional
         self._awaits_beacon = False
@@ -103,7 +100,7 @@ class TableSubscriber(Generic[K, V]):
         """The highest epoch of any received snapshot."""
         self._dropped = 0  # messages that were dropped before the last beacon
         self._requests = SnapshotRequests[K, V](random or Random(), self.counters)
-        self._changes = PendingChanges[K, V](assembly_seconds or gather_seconds, self.counters)
+        self._changes = PendingChanges[K, V](assembly_seconds, self.counters)
         self._decode_delta = msgspec.msgpack.Decoder(Delta[table.key, table.row]).decode  # type: ignore[name-defined]
         self._decode_batch = msgspec.msgpack.Decoder(DeltaBatch[table.key, table.row]).decode  # type: ignore[name-defined]
         self._decode_chunk = msgspec.msgpack.Decoder(SnapshotChunk[table.key, table.row]).decode  # type: ignore[name-defined]

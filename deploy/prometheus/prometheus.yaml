@@ -3,7 +3,7 @@
 # with --enable-feature=exemplar-storage.
 global:
   scrape_interval: 15s
-rule_files: [alerts.yaml, compatibility.yaml]
+rule_files: [alerts.yaml]
 scrape_configs:
   - {job_name: cilia-agent, static_configs: [targets: ["node1:9099", "node2:9099"]]}
   - {job_name: cilia-ipam, static_configs: [targets: ["hub:9100"]]}

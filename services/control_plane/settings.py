@@ -17,7 +17,6 @@ from cilia.runtime.configuration.config import (
     Values,
     load,
     merge_layers,
-    old_settings_of,
     settings_of,
 )
 from cilia.runtime.errors import BadConfig, BadInput
@@ -100,7 +99,7 @@ class _Reader:
     def read(self, name: str) -> Component:
         module = _import(name)
         layers: list[Values] = [{} for _ in self._sources]
-        for setting in (_FILE, *settings_of(module.Config), *old_settings_of(module.Config)):
+        for setting in (_FILE, *settings_of(module.Config)):
             for layer, (kind, given), key in zip(layers, self._sources, _setting_names(setting, name), strict=True):
                 self.known.add(key)
                 if key in given:

@@ -12,7 +12,7 @@ from cilia.contracts import agent
 from cilia.contracts.agent import CreateEndpoint, EndpointReference, LocalEndpoint
 from cilia.contracts.docker import AGENT_DOCKER_SUBNETS, ChangeSubnets
 from cilia.contracts.ids import NodeName
-from cilia.runtime.errors import BadInput, Failure
+from cilia.runtime.errors import Failure
 
 DELETE_SECONDS: Final = 3.0
 
@@ -31,7 +31,7 @@ class Endpoints:
         self._accepted: dict[str, _Accepted] = {}
 
     def is_current(self, request: CreateEndpoint, endpoint: LocalEndpoint) -> bool:
-        """Return True if repeating a request would change nothing. An older agent ignores parts."""
+        """Return True if repeating a request would change nothing."""
         return bool(endpoint.segment) and self._accepted.get(request.attachment) == (endpoint.node, request)
 
     def retain(self, attachments: Container[str]) -> None:
@@ -66,12 +66,3 @@ class Endpoints:
                 changed = replace(request, membership=replace(membership, networks=networks), staging_netns="")
                 with suppress(Failure, TimeoutError):
                     await asyncio.wait_for(self.apply(node, changed), DELETE_SECONDS)
-
-
-def check_honoured(request: CreateEndpoint, endpoint: LocalEndpoint) -> None:
-    """Refuse an endpoint whose agent has ignored its networks, if they make a difference."""
-    if (membership := request.membership) and not (
-        membership.is_honoured_by(endpoint.labels) and (endpoint.segment or len(membership.networks) == 1)
-    ):
-        reason = f"the agent of node {endpoint.node} cannot isolate or combine networks; upgrade it"
-        raise BadInput(f"network {membership.attached}", reason)

@@ -26,7 +26,7 @@ from cilia.contracts.ids import NodeName
 from cilia.contracts.messages import Empty
 from cilia.runtime.errors import BadInput, Failure, Refused, Unavailable
 from services.docker.desired import Port, attachment_of, parse_port, select_node
-from services.docker.endpoints import DELETE_SECONDS, Endpoints, check_honoured
+from services.docker.endpoints import DELETE_SECONDS, Endpoints
 from services.docker.host import Host
 from services.docker.inventory import Inventory, read_inventory, read_network, read_networks
 from services.docker.placement import Link, Placement
@@ -157,7 +157,6 @@ class Plugin:
                 raise BadInput(f"network {new.network.name}", f"{reason}; stop the container first")
         await self._endpoints.claim_subnets(node, new.network.subnets)
         endpoint = await self._endpoints.apply(node, replace(wanted, staging_netns=_host_netns(netns)))
-        check_honoured(wanted, endpoint)
         for link in others:
             updated = placement.request(link, image_labels=labels, netns=netns)
             await self._endpoints.apply(node, replace(updated, aliases=()))  # the agent keeps its aliases

@@ -27,9 +27,9 @@ from cilia.contracts.agent import CreateEndpoint, EndpointReference, EndpointSta
 from cilia.contracts.docker import AGENT_DOCKER_REPORT, DockerReport
 from cilia.contracts.ids import NodeName
 from cilia.contracts.messages import Empty
-from cilia.runtime.errors import Failure, Refused, Unavailable
+from cilia.runtime.errors import Failure, Unavailable
 from services.docker.desired import ATTACHMENT_PREFIX, attachment_of, check_labels, ports_of, select_node
-from services.docker.endpoints import Endpoints, check_honoured
+from services.docker.endpoints import Endpoints
 from services.docker.host import Host
 from services.docker.inventory import Inventory, Summary, read_inventory
 from services.docker.placement import Link, Placement
@@ -175,7 +175,6 @@ class Reconciler:
                 await self._host.expose(
                     key, ports, address=endpoint.ipv4, node_address=node.address, container_id=container.id
                 )
-        check_honoured(wanted, endpoint)
 
     def _is_stale(self, placement: Placement) -> bool:
         """Return True if its links changed in this round. Docker's event starts another round."""
@@ -188,11 +187,6 @@ class Reconciler:
             self._host.withdraw(container.id)  # another pod may have its address
             wanted = await _describe_labelled(container, details)
             endpoint = await self._session.call_node(node.name, agent.AGENT_ENDPOINT_CREATE, wanted)
-        elif not endpoint.owner:  # it was connected by an older version
-            with suppress(Refused, NotConnectable):
-                wanted = await _describe_labelled(container, details)
-                if (wanted.namespace, wanted.name) == (endpoint.namespace, endpoint.name):
-                    await self._session.call_node(node.name, agent.AGENT_ENDPOINT_CREATE, wanted)
         await self._host.expose(container.id, ports_of(details), address=endpoint.ipv4, node_address=node.address)
         if placement.uses_resolver:
             state = endpoint.netns, endpoint.gateway

@@ -18,7 +18,6 @@ from cilia.runtime.diagnostics.metrics import Metrics
 from cilia.runtime.process.epochs import per_epoch
 from cilia.runtime.process.lifecycle import run_service
 from cilia.store.replica.informer import Informer
-from cilia.store.replica.optional_tables import OptionalTables
 from cilia.store.replica.resources import open_resources
 from cilia.store.replica.service import Replica
 from cilia.store.replica.watches.server import WatchServer
@@ -57,10 +56,14 @@ async def run(config: Config) -> None:
         bus, etcd, election = resources.bus, resources.etcd, resources.election
         await store_numbering(etcd, keys, config.numbering, config.previous_numbering)
         of_pods = (SparseBeaconPublisher(bus, ENDPOINTS), SparseBeaconPublisher(bus, ADDRESSES))
-        tables = (TablePublisher(bus, IDENTITIES), *of_pods, TablePublisher(bus, PREFIXES))
-        names = TablePublisher(bus, POD_NAMES)
-        names.guard(barrier := resources.mirror.barrier)
-        informer = Informer(resources.mirror, cache.prefixes, cache, (*tables, names), rows_to_restore(keys, cache))
+        tables = (
+            TablePublisher(bus, IDENTITIES),
+            *of_pods,
+            TablePublisher(bus, PREFIXES),
+            TablePublisher(bus, POD_NAMES),
+        )
+        barrier = resources.mirror.barrier
+        informer = Informer(resources.mirror, cache.prefixes, cache, tables, rows_to_restore(keys, cache))
         resources.mirror.witnesses = Witnesses(bus, "identity", lambda: cache.blocks, config.current_replicas)
         pods, cidrs, nodes, hosts = (
             Allocator(etcd, keys, cache, each, Random())
@@ -94,7 +97,6 @@ async def run(config: Config) -> None:
                 "gc": gc.run,
                 "backfill": backfill.run,
                 "renumbering": renumbering.run,
-                "names": lambda: OptionalTables(bus, names).run(election, lambda: any(names.changelog.rows.values())),
             },
             leader_loops={"recovery": settle, "addresses": addresses.run, "watches": watches.run},
             ready=informer.ready,

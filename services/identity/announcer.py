@@ -12,7 +12,6 @@ from typing import Final
 import msgspec
 
 from cilia.bus import Bus
-from cilia.contracts.pod_names import POD_NAMES
 from cilia.runtime.errors import Unavailable
 from services.identity.address_history import AddressHistory
 
@@ -22,14 +21,12 @@ BATCH_SECONDS: Final = 1.0
 """Interval between announcements of deleted and changed pods."""
 URGENT_SECONDS: Final = 0.02
 """Minimum interval between announcements of reused addresses."""
-PERMISSION_SECONDS: Final = 60.0
 
 
 async def announce_changes(bus: Bus, history: AddressHistory, loaded: asyncio.Event) -> None:
     """Publish the history's changes once the endpoints are loaded, until cancelled."""
     await loaded.wait()
-    history.take()  # ends the loading, even if nothing may be published
-    await _wait_for_permission(bus)
+    history.take()  # ends the loading
     history.invalidate_all()
     bus.on_reconnect(history.invalidate_all)
     while True:
@@ -47,18 +44,3 @@ async def announce_changes(bus: Bus, history: AddressHistory, loaded: asyncio.Ev
         await asyncio.sleep(URGENT_SECONDS if is_urgent else 0)
         if await history.urgent.wait(BATCH_SECONDS):
             history.urgent.set()
-
-
-async def _wait_for_permission(bus: Bus) -> None:
-    """Wait until NATS permits announcements.
-
-    Only a subscription can be probed, so this tries one that the same release began to permit.
-    """
-    probe = bus.subjects.snapshot(POD_NAMES, "probe")
-    if await bus.may_subscribe(probe):
-        return
-    log.warning("NATS has the permissions of an older release, so flows may name deleted pods: run 'cilia pki init'")
-    while True:
-        await asyncio.sleep(PERMISSION_SECONDS)
-        if await bus.may_subscribe(probe):
-            return

@@ -1,7 +1,7 @@
 """Settings of the ipam component: pod address pools, node timeouts and encryption."""
 
 from ipaddress import IPv4Network
-from typing import ClassVar, Literal
+from typing import Literal
 
 from cilia.contracts.encryption import DEFAULT_PORT
 from cilia.runtime.errors import BadConfig
@@ -10,8 +10,6 @@ from cilia.store.replica.config import ReplicaConfig
 
 class Config(ReplicaConfig, frozen=True, kw_only=True):
     """The ipam component registers nodes and grants them blocks of pod addresses."""
-
-    OLD_NAMES: ClassVar[dict[str, str]] = {"lease_seconds": "stale_seconds"}
 
     pools: tuple[str, ...] = ()
     """Pools of pod addresses, each as ``name=network/length/block-length``. Nodes get blocks with

@@ -25,7 +25,7 @@ log = logging.getLogger(__name__)
 DEFAULT_NAME: Final = "default"
 DEFAULT_POOL: Final = "default=10.244.0.0/16/24"
 OLD_DEFAULT_POOL: Final = "default=10.0.0.0/8/24"
-"""The default of the releases 12a859c and 36902125."""
+"""The default of releases 0.1 and 0.2, whose blocks etcd may still store."""
 POLL_SECONDS: Final = 1.0
 ATTEMPTS: Final = 10
 """Maximum number of attempts. An attempt only fails if another replica writes at the same time."""

@@ -144,7 +144,7 @@ class Coordinator:
             pending[ANY_NODE] = "no agent has registered"
         self._nodes = {name: reason for name, reason in pending.items() if not marks.has(Step.RETIRED, name)}
         await self._expect_sources(roll_call.sources)
-        if any(each.in_kubernetes for each in self._cache.nodes.values()):  # an older importer leaves no mark
+        if any(each.in_kubernetes for each in self._cache.nodes.values()):  # a backup may lack the mark
             await self._expect_sources([KUBERNETES])
         return not self._nodes
 

@@ -5,12 +5,10 @@ from typing import Final
 
 from cilia.bus import Bus
 from cilia.bus.rpc.fanout import Fanout
-from cilia.contracts.agent import AGENT_STATUS, AgentStatus, LoopName
-from cilia.contracts.ids import NodeName, history_of
-from cilia.contracts.messages import Empty
+from cilia.contracts.ids import NodeName
 from cilia.contracts.names import is_label, is_text
 from cilia.contracts.recovery import AGENT_RECOVERY, AskRecovery, NodeRecovery
-from cilia.runtime.errors import NoResponders, Refused, Unavailable
+from cilia.runtime.errors import Refused, Unavailable
 
 RESPONSE_SECONDS: Final = 2.0
 DELETION_QUORUM: Final = 3
@@ -53,7 +51,6 @@ class RecoveryPoller:
                 listed = await self._poll_node(node, with_nodes=True)
                 self._newest = NodeRecovery("", (), listed.nodes_revision, tuple(filter(is_label, listed.nodes)))
             self._answers[node], self._revisions[node] = response.pending, response.nodes_revision
-        await self._poll_older_agents([each for each in registered if isinstance(outcomes.get(each), NoResponders)])
         awaited = {*(self._newest.nodes or registered), *self._answers}
         return {each: reason for each in sorted(awaited) if (reason := self._answers.get(each, NO_RESPONSE))}
 
@@ -79,14 +76,3 @@ class RecoveryPoller:
         except (Refused, Unavailable):
             self._answers.pop(node, None)
             raise
-
-    async def _poll_older_agents(self, nodes: list[NodeName]) -> None:
-        """Derive the progress of the agents of older releases from their status."""
-        outcomes = await Fanout(self._bus, AGENT_STATUS, Empty()).gather(nodes, RESPONSE_SECONDS)
-        for node, status in outcomes.items():
-            if isinstance(status, AgentStatus):
-                is_aware = any(history_of(each.sequence) == self._history for each in status.tables)
-                is_busy = any(
-                    each.pending for each in status.loops if each.name in (LoopName.REGISTRATION, LoopName.ROWS)
-                )
-                self._answers[node] = "" if is_aware and not is_busy else "its agent has not published its pods"

@@ -27,9 +27,9 @@ CHUNK_FLOWS: Final = 2000
 SPARE_CHUNKS: Final = 64
 """Number of surplus chunks that may accumulate before all chunks are merged."""
 _QUERIES: Final = "-dns"
-"""Key suffix of chunks with DNS queries. It makes older recorders skip them."""
+"""Key suffix of chunks with DNS queries."""
 _REQUESTS: Final = "-http"
-"""Key suffix of chunks with HTTP requests, which older recorders also skip."""
+"""Key suffix of chunks with HTTP requests."""
 _SUMMARY: Final = "summary"
 _CHUNK_KEY: Final = re.compile(r"\d{20}-[0-9a-f]{8}" f"({_QUERIES}|{_REQUESTS})?")
 _FLOWS_DECODER: Final = msgspec.json.Decoder(tuple[RecordedFlow, ...])

@@ -63,7 +63,7 @@ def test_network_is_named_as_reason_until_container_joins_it(cluster, policies, 
     assert look_up(web, "db.shop.pod.cluster.local") == []
     both = NetworkMembership((FRONT, BACK), "shop", is_segmented=True)
     request = CreateEndpoint("shop", "web", web.endpoint.netns, {"app": "web"}, membership=both)
-    assert both.is_honoured_by(cluster.agent_call("node1", "endpoint-create", request, LocalEndpoint).labels)
+    assert both.labels <= set(cluster.agent_call("node1", "endpoint-create", request, LocalEndpoint).labels)
     block_until(lambda: delivered(web, db) == 4)
     block_until(lambda: look_up(web, "db.shop_back.cluster.local") == [db.ipv4])
 

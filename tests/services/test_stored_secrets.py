@@ -36,8 +36,8 @@ async def wait_for_key(secure, key):
     await wait_until(is_used)
 
 
-async def test_secrets_in_etcd_stay_readable_by_older_release_during_upgrade_and_rollback(secure):
-    async def as_older_release(_):
+async def test_secrets_in_etcd_stay_readable_by_a_replica_without_the_key(secure):
+    async def report_no_key(_):
         return OwnCertificate()
 
     async def is_serving():
@@ -48,11 +48,11 @@ async def test_secrets_in_etcd_stay_readable_by_older_release_during_upgrade_and
     async with (
         secure.connected("admin.ann") as ann,
         secure.connected("policy") as old,
-        running(lambda: serve(old, "policy", {"certificate": (Empty, as_older_release)})),
+        running(lambda: serve(old, "policy", {"certificate": (Empty, report_no_key)})),
     ):
         await wait_until(is_serving)
         await ask(ann, "policy", "secret-apply", ApplySecret(SECRET, "ann", source_version="7"), SecretChanged)
-        await wait_warning(ann, "policy", "not encrypted, because a replica runs an older release")
+        await wait_warning(ann, "policy", "not encrypted, because a replica lacks")
         assert decode(await stored(secure), type=StoredSecret).secret == SECRET
     await wait_for_key(secure, key)
     assert (await without_key.read()).rows == {"shop/a": StoredSecret(Secret("shop/a", {}), author="ann")}

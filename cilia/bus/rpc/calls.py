@@ -19,9 +19,7 @@ from cilia.bus.rpc.decoding import RequestDecoder
 from cilia.bus.rpc.decoding import decode_problem as decode_problem
 from cilia.bus.rpc.served import ServedCall, served_calls
 from cilia.bus.rpc.stalls import StallDetector
-from cilia.contracts.identity_service import IDENTITY_PUBLISH
 from cilia.contracts.ids import NodeName
-from cilia.contracts.ipam import IPAM_GROW, IPAM_HEARTBEAT, IPAM_REGISTER
 from cilia.contracts.messages import Message, NodeMessage, Problem, ProblemCode, Reply, SignedMessage
 from cilia.contracts.permissions import is_inbox
 from cilia.runtime.concurrency.deadline import use_deadline
@@ -40,8 +38,6 @@ MIN_REMAINING_SECONDS: Final = 0.1
 """A request is dropped if less than this time remains until its caller's timeout."""
 MAX_QUEUED: Final = 8192
 """Maximum number of queued requests, at about 3 KB each. It is large enough to absorb a burst."""
-_ALWAYS_SIGNED: Final = {IPAM_REGISTER.name, IPAM_HEARTBEAT.name, IPAM_GROW.name, IDENTITY_PUBLISH.name}
-"""Calls without an unsigned form, because that form needs a lease, which nodes do not have."""
 BUSY = Problem(ProblemCode.BUSY, "too many requests are in progress; try again")
 _ERROR_NUMBERS: Final = {
     ProblemCode.INVALID: 400,
@@ -93,22 +89,18 @@ async def serve_node(bus: Bus, node: NodeName, calls: Calls, *, concurrency: int
     await _serve(bus, subjects, queue="", concurrency=concurrency)
 
 
-def subjects_of_call(call: str, kind: type[Any], *, has_tls: bool) -> tuple[str, ...]:
-    """Return the last tokens of the subjects on which a component serves a call.
+def subject_of_call(call: str, kind: type[Any]) -> str:
+    """Return the end of the subject on which a call is served.
 
-    A signed request ends with the caller's name, which NATS checks against the certificate. Without
-    TLS there is no certificate, so the name may be left out.
+    A signed request ends with the caller's name, which NATS checks against the certificate.
     """
-    if not issubclass(kind, SignedMessage):
-        return (call,)
-    return (f"{call}.*",) if has_tls or call in _ALWAYS_SIGNED else (f"{call}.*", call)
+    return f"{call}.*" if issubclass(kind, SignedMessage) else call
 
 
 def _calls_by_subject(bus: Bus, service: str, calls: Calls) -> dict[str, tuple[str, type[Any], Handler]]:
     return {
-        bus.subjects.request(service, tokens): (call, kind, answer)
+        bus.subjects.request(service, subject_of_call(call, kind)): (call, kind, answer)
         for call, (kind, answer) in calls.items()
-        for tokens in subjects_of_call(call, kind, has_tls=bus.has_tls)
     }
 
 

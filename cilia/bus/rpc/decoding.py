@@ -67,7 +67,7 @@ class RequestDecoder(Generic[T]):
             raise Refused(Problem(ProblemCode.INVALID, f"JSON is malformed: {error}")) from error
 
     def _find_ignored(self, payload: bytes) -> tuple[str, ...]:
-        with suppress(msgspec.ValidationError):  # much faster than the search, for older agents
+        with suppress(msgspec.ValidationError):  # much faster than the search
             self._strict.decode(payload)
             return ()
         paths: dict[str, None] = {}

@@ -1,15 +1,8 @@
-"""Answers NATS' service discovery for one replica (:mod:`cilia.contracts.discovery`).
+"""Answers NATS' service discovery for one replica (:mod:`cilia.contracts.discovery`)."""
 
-The permission is optional. NATS lacks it while it has the configuration of an older release, and
-withdraws it during a rollback. Neither affects the replica's health.
-"""
-
-import asyncio
 import logging
 import re
-from contextlib import AsyncExitStack
 from datetime import UTC, datetime
-from typing import Final
 
 import msgspec
 from nats.aio.msg import Msg
@@ -27,13 +20,9 @@ from cilia.contracts.discovery import (
     service_name,
 )
 from cilia.contracts.permissions import is_inbox
-from cilia.runtime.concurrency.backoff import Backoff
 from cilia.runtime.errors import Unavailable
 
 log = logging.getLogger(__name__)
-
-RETRY_SECONDS: Final = (10.0, 600.0)
-"""First and longest delay after a denial. They are long, because NATS logs every denial."""
 
 
 class DiscoveryResponder:
@@ -48,18 +37,8 @@ class DiscoveryResponder:
         self._started = datetime.now(UTC).strftime("%Y-%m-%dT%H:%M:%SZ")
 
     async def run(self) -> None:
-        """Answer whenever NATS permits it, until cancelled."""
-        bus, denied, backoff = self._bus, asyncio.Event(), Backoff(*RETRY_SECONDS)
-        subjects = discovery_subjects(self._component, self._id)
-        bus.refusals.optional |= {subject.lower(): denied.set for subject in subjects}
-        while True:
-            denied.clear()
-            if await bus.may_subscribe(subjects[0]):
-                async with AsyncExitStack() as stack:
-                    for subject in subjects:
-                        await stack.enter_async_context(bus.subscribed(subject, self._respond))
-                    await denied.wait()
-            await backoff.sleep()
+        """Answer until cancelled."""
+        await self._bus.serve(dict.fromkeys(discovery_subjects(self._component, self._id), self._respond), queue="")
 
     async def _respond(self, request: Msg) -> None:
         if is_inbox(request.reply) and (response := self._describe(request.subject.split(".")[1])):

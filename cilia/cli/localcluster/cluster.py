@@ -100,7 +100,6 @@ class LocalCluster:
         otlp: str = "",
         families: Families = Families.DUAL,
         external_host: bool = False,
-        world: bool = False,
         secure: bool = False,
         encrypt: bool = False,
         bars_hub: bool = False,
@@ -121,7 +120,7 @@ class LocalCluster:
             secure: Enable mutual TLS and access control in NATS and etcd.
             encrypt: Encrypt pod traffic between nodes. All nodes are strict when this returns.
             bars_hub: Block traffic from pods to etcd, NATS and the control plane.
-            external_host: Add a host behind a router without routes to pods. Old name: ``world``.
+            external_host: Add a host behind a router without routes to pods.
             agent_settings: Flags for every agent, by name without the leading dashes.
             service_settings: Flags for each component, in the form of ``agent_settings``.
             hubble: The flags of hubble. With None, the cluster runs without it.
@@ -142,7 +141,7 @@ class LocalCluster:
         with cluster._starting():
             pki = cluster._make_credentials() if secure else None
             processes.write_nats_config(layout, pki)
-            cluster._wire(has_xdp=agent_settings.get("balancer-xdp") == "true", external_host=external_host or world)
+            cluster._wire(has_xdp=agent_settings.get("balancer-xdp") == "true", external_host=external_host)
             commands = processes.commands(layout, members, replicas, otlp, agent_settings, service_settings, pki)
             commands = merge_components(layout, commands, replicas) if single_process else commands
             cluster._start(commands, progress, timeout_seconds)
@@ -361,8 +360,6 @@ class LocalCluster:
     def external_host(self) -> Machine:
         """Return the external host. The cluster must have been started with ``external_host``."""
         return external_host_of(self.layout)
-
-    ailments, world = problems, external_host  # their old names
 
     def serve_http(self, *pods: Pod, port: int) -> None:
         """Run a small HTTP server in each pod, as processes of the cluster, and wait until they

@@ -21,10 +21,7 @@ class CannotEncrypt(Failure):
 
 
 def wireguard_environment() -> dict[str, str]:
-    """Return the variable that makes agents use wireguard-go, if only that is available.
-
-    It is not a flag, because the agent of an older release would refuse an unknown flag.
-    """
+    """Return the variable that makes agents use wireguard-go, if only that is available."""
     program = search_program("wireguard-go")
     return {"CILIA_WIREGUARD_GO": program} if program and not kernel_has_wireguard() else {}
 

@@ -129,8 +129,6 @@ def _describe_expiry(flow: Flow) -> str:
 
 def _describe_audit(flow: Flow) -> str:
     """Return the sides that would deny a flow, each with its policies."""
-    if not (flow.next_hop or flow.http) and flow.source_id and flow.destination_id:
-        return ""  # an older agent does not say which side
     sides = []
     for event in events_of(flow):
         if event.verdict is FlowVerdict.AUDIT:

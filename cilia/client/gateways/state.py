@@ -29,7 +29,7 @@ from cilia.contracts.kinds import kind_of
 from cilia.contracts.loadbalancer import LOADBALANCER_GET, GetObjects
 from cilia.contracts.services import BACKENDS, SERVICES, Backend, BackendKey, BackendState, Service, shard_of
 from cilia.model.policy.reduction.values import elements_of, fields_of
-from cilia.runtime.errors import Failure, Refused, Unknown
+from cilia.runtime.errors import Failure, Unknown
 
 Parts = dict[str, GatewayOptions | GatewayListener | GatewayRoute]
 NO_GATEWAYS: Final = (
@@ -37,13 +37,6 @@ NO_GATEWAYS: Final = (
     "(Kubernetes needs the Helm value gatewayAPI.enabled or ingressController.enabled)"
 )
 AGENT_SECONDS: Final = 3.0
-
-
-class GatewaysUnsupported(Failure):
-    """The cluster runs a release without gateways."""
-
-    def __init__(self, feature: str = "gateways") -> None:
-        super().__init__(f"the loadbalancer component is too old to serve {feature}; upgrade the cluster")
 
 
 class GatewaySummary(Struct, frozen=True):
@@ -91,11 +84,6 @@ def problems_of(status: GatewayObjectStatus) -> Iterator[str]:
                 yield f"{place}{each.type}={each.status} ({each.reason}) {each.message}".rstrip()
 
 
-def refuses_kind(error: Refused) -> bool:
-    """Return True if the loadbalancer does not know a kind whose objects were requested."""
-    return "is not one of" in str(error)
-
-
 def hosts_of(document: str) -> set[str]:
     """Return the host patterns of a Gateway, a route or an Ingress, whose spec may be invalid."""
     spec = fields_of(json.loads(document).get("spec"))
@@ -105,19 +93,8 @@ def hosts_of(document: str) -> set[str]:
 
 
 async def has_gateways(session: Session) -> bool:
-    """Return True if a Gateway or Ingress is stored. Otherwise NATS may not permit the tables.
-
-    Raises:
-        GatewaysUnsupported: The loadbalancer does not know these kinds.
-    """
-    try:
-        page = await session.call(LOADBALANCER_GET, GetObjects(kinds=("Gateway", "Ingress")))
-    except Refused as error:
-        if refuses_kind(error):
-            raise GatewaysUnsupported from error
-        raise
-    if page.has_more is None:
-        raise GatewaysUnsupported
+    """Return True if a Gateway or Ingress is stored."""
+    page = await session.call(LOADBALANCER_GET, GetObjects(kinds=("Gateway", "Ingress")))
     return bool(page.documents)
 
 

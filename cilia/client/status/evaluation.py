@@ -70,7 +70,7 @@ def check_drains(nodes: Collection[Node]) -> Iterator[Check]:
 def check_encryption(status: EncryptionStatus | None, agents: Sequence[AgentStatus], now_ns: int) -> Iterator[Check]:
     """Yield the state of the plan, and the nodes that deviate from it.
 
-    ``status`` is None if ipam is down or old, or if the user's permissions predate the call.
+    ``status`` is None if ipam is down, or if the user may not call it.
     """
     nodes = {each.node: each.encryption or NodeEncryption() for each in agents}
     in_user_space = [name for name, each in nodes.items() if each.implementation == "wireguard-go"]

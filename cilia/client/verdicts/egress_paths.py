@@ -123,7 +123,7 @@ class EgressPaths:
         if self._policies is None:
             try:
                 self._policies = await read_egress_policies(self.session) or {}
-            except NoResponders:  # the component is too old, or the lookup of Services has reported it
+            except NoResponders:  # the lookup of Services has reported it
                 self._policies = {}
             if self._policies:
                 self._api_servers = {

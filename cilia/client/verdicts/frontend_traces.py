@@ -110,9 +110,7 @@ async def _trace(session: Session, client: Client, flow: TraceService, owner: No
         path = NodePath.MASQUERADED  # the receiver cannot tell a node from its masqueraded pods
     elif path is None and traced:
         path = NodePath.ROUTED if client.node.routing == "native" else NodePath.MASQUERADED
-        session.reporter.warn(
-            f"the agent of {client.node.name} is too old to report it, so the flow is assumed to be {path}"
-        )
+        session.reporter.warn(f"the agent of {client.node.name} did not report it, so the flow is assumed to be {path}")
     return Trace(client, owner, flow, traced, path)
 
 

@@ -23,7 +23,7 @@ TO_ENDPOINT: Final = 0
 TRACE_POINTS: Final = {"pod": TO_ENDPOINT, "reset": TO_ENDPOINT, "proxy": 1, "host": 3, "overlay": 4, "uplink": 11}
 """Subtype of a trace, by next hop."""
 HOOK_POINTS: Final = {"to-overlay": 4, "from-pod": 5, "from-overlay": 9, "from-uplink": 10, "to-uplink": 11}
-"""Subtype of a trace by hook, for flows of older agents, which have no next hop."""
+"""Subtype of a trace by hook, for flows without a next hop, such as connection records."""
 
 
 class Origin(IntEnum):

@@ -150,13 +150,6 @@ def place_fields(cluster: str, node: str, labels: Sequence[str], interface: int,
 
 
 def _policy_lists(flow: Flow) -> dict[str, Any]:
-    if (
-        flow.verdict is FlowVerdict.AUDIT
-        and flow.source_id
-        and flow.destination_id
-        and not (flow.next_hop or flow.http)
-    ):
-        return {}  # an older agent names the ingress policy, even if the audit was of egress
     keys = [key.split("/") for key in flow.isolated_by or (flow.policy,) if key.count("/") == 2]
     is_allowed = flow.verdict is FlowVerdict.FORWARDED or (flow.http and flow.policy)  # HTTP rules only allow
     field = f"{flow.direction}_{'allowed' if is_allowed else 'denied'}_by"

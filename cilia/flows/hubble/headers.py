@@ -57,8 +57,7 @@ def describe_header(flow: Flow) -> str:
     """Return the ``Summary`` of a packet."""
     if flow.header in ICMP_TYPES:
         number = flow.icmp_error or flow.destination_port
-        has_code = flow.icmp_code or flow.next_hop  # older agents report neither
-        known = ICMP_CODES.get((flow.header, number), {}) if has_code else {}
+        known = ICMP_CODES.get((flow.header, number), {})
         code = known.get(flow.icmp_code, flow.icmp_code and f"Code: {flow.icmp_code}")
         return f"ICMPv{flow.family} {ICMP_TYPES[flow.header].get(number, number)}" + (f"({code})" if code else "")
     if flow.flags:

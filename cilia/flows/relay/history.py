@@ -16,7 +16,7 @@ MAX_SHIFT_NS: Final = 1_000_000
 
 
 def flow_key(flow: Flow) -> Hashable:
-    """Return a key that all copies of a flow share, also a copy that an older release stored."""
+    """Return a key that all copies of a flow share, whichever replica stored them."""
     ends = flow.source, flow.source_port, flow.destination, flow.destination_port
     return flow.node, flow.time_ns, flow.sequence, flow.protocol, ends, flow.frontend, flow.direction, flow.totals
 
@@ -28,7 +28,7 @@ class HistoryReader:
         since_ns: Start of the history as a Unix time; 0 if no history has responded.
         whole_nodes: Nodes for which the history reaches back to their very first flow.
         gaps: Periods within the query in which the history may lack flows.
-        caveats: Failures, and the gaps of an older hubble, in words.
+        caveats: Failures, in words.
     """
 
     def __init__(self, agents: Agents) -> None:

@@ -22,7 +22,6 @@ from cilia.flows.relay.gaps import FOREVER, describe_gaps
 from cilia.flows.relay.history import HistoryReader
 from cilia.flows.relay.notifications import Caveat, HistoryLimit, Item, Loss, LossCause, NodeChange, NodeState
 from cilia.flows.relay.query import FlowQuery
-from cilia.flows.selection import Selection, filters_by_name
 from cilia.runtime.concurrency.time_slice import TimeSlice
 
 MAX_LAST: Final = 100_000
@@ -45,7 +44,6 @@ class PastReader:
     def __init__(self, agents: Agents, query: FlowQuery) -> None:
         self._agents = agents
         self._query = query
-        self._recheck = Selection(query.wanted) if filters_by_name(query.wanted) else None
         self._nodes = sorted(set(query.wanted.nodes or agents.nodes()))
         page = max(1, FIRST_PAGES_FLOWS // max(1, len(self._nodes)))
         if query.number:  # Pages grow if ``keeps`` rejects more than this allows for.
@@ -82,7 +80,7 @@ class PastReader:
             yield NodeChange(NodeState.UNAVAILABLE, tuple(sorted(self.silent)))
         async with aclosing(_merge_sources(self._sources, self._sort_key)) as merged:
             async for flow in merged:
-                if not self._is_new(flow) or (self._recheck and not self._recheck.matches(flow)):
+                if not self._is_new(flow):
                     continue
                 if query.keeps is None or query.keeps(flow):
                     found.append(flow)

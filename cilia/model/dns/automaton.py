@@ -146,7 +146,7 @@ def compile_patterns(patterns: Iterable[str], results: Mapping[str, int] | None 
         TooManyStates: The automaton is too large for the data plane.
     """
     ordered = sorted(set(patterns), key=lambda each: (each.count("*"), each[::-1]))
-    with suppress(TooManyStates):  # one part is fastest, and earlier releases read only the first
+    with suppress(TooManyStates):  # one part is fastest
         return _compile_part(ordered, results or {}, MAX_STATES)
     whole, offsets = Automaton([], [], []), []
     for part in _compile_parts(ordered, results or {}):

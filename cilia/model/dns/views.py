@@ -1,7 +1,6 @@
 """Zone records that make an answer depend on the Docker networks of the client.
 
-Their names begin with the root label, so no query can ask for them, and an older resolver ignores
-them. There are three kinds:
+Their names begin with the root label, so no query can ask for them. There are three kinds:
 
 - a *client* record has the :class:`View` of a local container's address;
 - an *owner* record has the view of the container to which an ordinary record belongs;

@@ -1,8 +1,7 @@
 """Filters for HTTP flows, such as ``http-status=5+``, which work like Hubble's filters.
 
-They are sent as values of the existing field ``FlowFilter.headers``, because an older agent would
-ignore a new field. That agent thus derives the same NATS subject from the filter as the client
-does, and correctly finds that none of its flows matches.
+They are sent as values of the field ``FlowFilter.headers``. Agents and clients derive a stream's
+NATS subject from the filter, so a separate field would take two releases.
 """
 
 import re

@@ -28,10 +28,3 @@ class Inbox(Generic[T]):
     async def take(self) -> T:
         """Remove and return the oldest item, waiting if the queue is empty."""
         return await self._queue.get()
-
-    async def take_all(self) -> list[T]:
-        """Wait for at least one item, and then remove and return all items, oldest first."""
-        items = [await self._queue.get()]
-        while not self._queue.empty():
-            items.append(self._queue.get_nowait())
-        return items

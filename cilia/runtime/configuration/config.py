@@ -6,8 +6,6 @@ A setting's name follows from the Struct: field ``urls`` of the nested Struct un
 :mod:`cilia.runtime.text.lists` has the syntax of lists in variables and flags. If the Struct has a
 field of the type :class:`Sources`, that field records where each value came from.
 
-A Struct lists the old names of its renamed settings in the class variable ``OLD_NAMES``.
-
 Users read the docstrings of a Struct and of its fields in ``--help``
 (:mod:`cilia.runtime.configuration.descriptions`).
 """
@@ -18,7 +16,7 @@ import shutil
 import textwrap
 import tomllib
 from collections.abc import Iterable, Iterator, Mapping, Sequence
-from dataclasses import dataclass, replace
+from dataclasses import dataclass
 from functools import reduce
 from pathlib import Path
 from typing import NewType, NoReturn, TypeVar, get_origin
@@ -56,8 +54,6 @@ class Setting:
     path: tuple[str, ...]
     type: object
     default: object
-    renamed_to: tuple[str, ...] = ()
-    """Path of the current setting, if this is an old name."""
 
     @property
     def name(self) -> str:
@@ -118,7 +114,7 @@ def load(
             its value and its source.
     """
     environment = os.environ if environment is None else environment
-    settings = {setting.path: setting for setting in (*settings_of(config_type), *old_settings_of(config_type))}
+    settings = {setting.path: setting for setting in settings_of(config_type)}
     flags = _parse_flags(_Parser(config_type, program), settings.values(), argv) if argv else {}
     path = flags.pop("config", None) or environment.get("CILIA_CONFIG")
     from_environment: Values = {}
@@ -137,25 +133,11 @@ def merge_layers(config_type: type[C], path: str | None, layers: Iterable[Values
     Raises:
         BadConfig: A value is of the wrong type, unknown, or missing.
     """
-    settings = {setting.path: setting for setting in (*settings_of(config_type), *old_settings_of(config_type))}
+    settings = {setting.path: setting for setting in settings_of(config_type)}
     values: Values = {}
     for layer in (dict(_read_file(path, settings)) if path else {}, *layers):
-        values |= _rename_old_settings(layer, settings)
+        values |= layer
     return _build_struct(config_type, (), values)
-
-
-def _rename_old_settings(values: Values, settings: Mapping[tuple[str, ...], Setting]) -> Values:
-    """Return the values under their current names.
-
-    Raises:
-        BadConfig: The old and the current name of a setting have different values.
-    """
-    renamed = {path: value for path, value in values.items() if not settings[path].renamed_to}
-    for path, value in values.items():
-        if (current := settings[path].renamed_to) and (other := renamed.setdefault(current, value)).raw != value.raw:
-            reason = f"is the old name of {settings[current].name}, which is set to {other.raw!r}; remove one of them"
-            raise BadConfig(settings[path].name, value.raw, source=value.source, reason=reason)
-    return renamed
 
 
 def with_changes(config: C, changes: Mapping[str, str], source: str) -> C:
@@ -188,13 +170,6 @@ def settings_of(config_type: object, path: tuple[str, ...] = ()) -> Iterator[Set
             yield Setting(here, field.type, field.default)
 
 
-def old_settings_of(config_type: object) -> Iterator[Setting]:
-    """Yield the renamed settings of a Struct under their old names."""
-    current = {setting.name: setting for setting in settings_of(config_type)}
-    for old, new in getattr(config_type, "OLD_NAMES", {}).items():
-        yield replace(current[new], path=tuple(old.split(".")), renamed_to=current[new].path)
-
-
 def groups_of(config_type: type, path: tuple[str, ...] = (), description: str = "") -> Iterator[Group]:
     """Yield the top level of a Struct, and then its nested groups. This reads source files."""
     own = tuple(setting for setting in settings_of(config_type, path) if setting.path[:-1] == path)
@@ -220,9 +195,6 @@ def _help_paragraphs(config_type: type, program: str) -> Iterator[tuple[int, str
             yield 2, f"{each.flag} {describe_value(each.path[-1], each.type)}"
             yield 6, group.describe(each)
             yield 6, f"({each.variable}; {default})"
-    if renamed := [*old_settings_of(config_type)]:
-        yield from ((0, ""), (0, "Old names that still work:"))
-        yield from ((2, f"{old.flag} ({old.variable}): {'.'.join(old.renamed_to)}") for old in renamed)
 
 
 class _Parser(argparse.ArgumentParser):

@@ -56,8 +56,7 @@ async def serve_health(
     Args:
         listen: Address as ``host:port``. If it is empty, nothing is served.
         unhealthy: Returns why the process is unhealthy, or an empty string if it is healthy.
-        unready: Replaces ``unhealthy`` for ``/healthz?rollout``. Older releases ignore the query,
-            so the chart's probe also works with their images.
+        unready: Replaces ``unhealthy`` for ``/healthz?rollout``.
     """
     if not listen:
         await asyncio.Event().wait()

@@ -17,7 +17,7 @@ from typing import NoReturn, Protocol, TypeVar
 import uvloop
 
 from cilia.runtime.concurrency.cancellation import CLEANUP_SECONDS, cancel_all
-from cilia.runtime.configuration.config import load, old_settings_of, settings_of
+from cilia.runtime.configuration.config import load, settings_of
 from cilia.runtime.configuration.variables import SETTINGS, describe_unknown_variables
 from cilia.runtime.diagnostics.logs import LogConfig, open_logs
 from cilia.runtime.errors import Failure
@@ -158,7 +158,7 @@ def run_blocking_service(
 
 def _log_foreign_variables(service: str, config_type: object) -> None:
     """Log the environment variables of other components, which a shared environment may contain."""
-    own = {setting.variable for setting in (*settings_of(config_type), *old_settings_of(config_type))}
+    own = {setting.variable for setting in settings_of(config_type)}
     if foreign := sorted(SETTINGS.intersection(os.environ) - own):
         log.info(
             "these environment variables are settings of other components, and cilia-%s ignores them: %s",

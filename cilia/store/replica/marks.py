@@ -2,7 +2,7 @@
 
 A *mark* is the key ``histories/<component>/<step>[/<name>]``. Its value is the number of the
 history (:mod:`cilia.store.kvstore.history`) to which it applies, so the marks in a backup do not
-count after its restore. Older releases permit these keys, and read only their highest value.
+count after its restore.
 """
 
 import secrets

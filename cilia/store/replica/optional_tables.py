@@ -1,4 +1,4 @@
-"""Publishes the tables that newer releases added, but only once NATS permits their subjects.
+"""Publishes the tables that a release adds, but only once NATS permits their subjects.
 
 A NATS configuration that an earlier release generated has no permissions for these tables. The rest
 of the component must still work with that configuration.

@@ -1,8 +1,8 @@
 """Keeps a component's secrets encrypted in etcd (:mod:`cilia.runtime.pki.sealing`).
 
-A replica of an older release, or one that has not received the key yet, cannot serve an encrypted
-secret. A key is therefore first used once all replicas have it. The leader then also encrypts the
-values that an older release or an older backup has left in clear text.
+A replica that has not received the key yet cannot serve an encrypted secret. A key is therefore
+first used once all replicas have it. The leader then also encrypts the values that are stored in
+clear text, for example by a restored backup.
 """
 
 import asyncio
@@ -29,8 +29,8 @@ log = logging.getLogger(__name__)
 
 CHECK_SECONDS: Final = 10.0
 PROBE_COUNT: Final = 64
-"""Requests that look for a replica without the key. Older replicas can only be reached through
-their queue group, where NATS picks one at random. One of five is missed less than once in 10^6.
+"""Requests that look for a replica without the key. The call is served in the replicas' queue
+group, where NATS picks one at random. One of five is missed less than once in 10^6.
 """
 PROBE_SECONDS: Final = 1.0
 
@@ -140,7 +140,7 @@ class Vault:
         elif not keys:
             reason = f"{self._file} is missing; 'cilia pki init' creates it" if self._file else "the cluster has no TLS"
         elif due and not await self._is_key_shared(wanted):
-            due, reason = [], f"a replica runs an older release, lacks {SECRETS_KEY} or does not respond"
+            due, reason = [], f"a replica lacks {SECRETS_KEY} or does not respond"
         for name in due:
             await self._rewrite_value(name, keys, switch.mod_revision if switch else 0)
         used = list((await self._scan_key_ids() if due else stored).values())

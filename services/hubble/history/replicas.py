@@ -28,7 +28,7 @@ from cilia.runtime.concurrency.notify import Wakeup
 from cilia.runtime.errors import Refused, Unavailable
 from cilia.runtime.process.lifecycle import Loop
 from services.hubble.history.database import FOREVER
-from services.hubble.history.flows.pages import merge_pages, with_downtime
+from services.hubble.history.flows.pages import merge_pages
 
 log = logging.getLogger(__name__)
 
@@ -125,11 +125,10 @@ class Replicas:
     async def _query_replica(self, coverage: Coverage, request: RecallFlows, timeout: float) -> RecalledFlows:
         subject = self._bus.subjects.request("history", f"{coverage.replica}-{HUBBLE_FLOWS.name}")
         try:
-            page = await self._bus.request(subject, request, RecalledFlows, timeout=timeout)
+            return await self._bus.request(subject, request, RecalledFlows, timeout=timeout)
         except Unavailable:
             self._received.pop(coverage.replica, None)  # Later pages skip it until it announces itself again.
             raise
-        return with_downtime(page, request, coverage.spans) if page.gaps is None else page
 
 
 def replicas_covering_more(replica: str, coverages: Iterable[Coverage], request: Message) -> list[str]:

@@ -84,9 +84,6 @@ def _decisions(flow: Flow) -> list[Decision]:
         cause = verdict_cause(flow) if flow.http and flow.http.layer == TLS else _clip(describe_cause(flow))
         is_decided = flow.reason or (flow.direction and not flow.is_reply)
         return [Decision(flow.direction or "", flow.node, flow.verdict, cause)] if is_decided else []
-    is_local = bool(flow.source_id and flow.destination_id)
-    if flow.verdict is FlowVerdict.AUDIT and is_local and not flow.next_hop:  # an older agent does not report the side
-        return [Decision("", flow.node, flow.verdict, verdict_cause(flow))]
     sides: list[Flow] = [event for event in events_of(flow) if event.kind is FlowKind.VERDICT]
     if not sides and flow.kind is FlowKind.DROP:
         sides = [flow]

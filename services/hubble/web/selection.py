@@ -138,7 +138,7 @@ def _terms_of_one_flow(terms: list[Term]) -> list[Term]:
         terms = [term for term in terms if term.subject != "policy"]  # it may be that of the other node
     if "service" not in required:
         return terms
-    # An older agent on the backend's node reports drops without their Service.
+    # The backend's node may report a drop without its Service.
     kept = [term for term in terms if term.subject not in OUTCOME_FILTERS or term.subject == "type"]
     return [*kept, Term("type", "", "verdict")] if "type" in required else kept
 

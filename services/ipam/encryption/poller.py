@@ -5,10 +5,8 @@ from collections.abc import Set
 from typing import Final
 
 from cilia.bus import Bus
-from cilia.contracts.agent import AGENT_STATUS
 from cilia.contracts.encryption import AGENT_ENCRYPTION_SYNC, NodeEncryption, Phase, Plan, Step, SyncEncryption
 from cilia.contracts.ids import NodeName
-from cilia.contracts.messages import Empty
 from cilia.runtime.concurrency.backoff import Backoff
 from cilia.runtime.errors import NoResponders, Refused, Unavailable
 from services.ipam.cache import IpamCache
@@ -88,15 +86,7 @@ class Poller:
     async def _find_wait_reason(self, name: NodeName, state: NodeEncryption | None) -> str:
         """Return why the leader must wait for a node; empty if it need not."""
         if state is None:
-            if self._has_nothing_to_disable(name):
-                return ""
-            try:
-                await self._bus.call_node(name, AGENT_STATUS.decoded_as(Empty), Empty(), timeout=TIMEOUT_SECONDS)
-            except NoResponders:
-                return "its agent is not running, or not connected to NATS"
-            state = await self._request_sync(name)  # the agent may have started between the two requests
-        if state is None:
-            return "" if self._plan.target.phase is Phase.OFF else "its agent is too old to encrypt; upgrade it"
+            return "" if self._has_nothing_to_disable(name) else "its agent is not running, or not connected to NATS"
         if state.version == self._plan.version:
             return state.trial.problem if state.trial else ""
         if self._plan.step.phase is not Phase.OFF and self._has_nothing_to_disable(name):

@@ -15,13 +15,12 @@ from typing import Final
 from msgspec.structs import replace
 
 from cilia.bus import Bus
-from cilia.contracts.agent import AGENT_STATUS
 from cilia.contracts.encryption import AGENT_ENCRYPTION_PLAN, TARGETS, Phase, Plan, Step, strongest, weakest
 from cilia.contracts.ids import NodeName
 from cilia.contracts.ipam import RegisterNode
 from cilia.contracts.messages import Empty
 from cilia.runtime.concurrency.backoff import Backoff
-from cilia.runtime.errors import NoResponders, Refused, TooContended, Unavailable
+from cilia.runtime.errors import Refused, TooContended, Unavailable
 from services.ipam.cache import IpamCache
 from services.ipam.encryption import steps
 from services.ipam.encryption.settings import Settings
@@ -144,19 +143,10 @@ class Recovery:
 
     async def _check_node(self, node: NodeName) -> bool:
         with suppress(Refused, Unavailable, ValueError):
-            await self.compare(node, await self._fetch_copy(node))
+            copy = await self._bus.call_node(node, AGENT_ENCRYPTION_PLAN, Empty(), timeout=RESPONSE_SECONDS)
+            await self.compare(node, copy)
             return True
         return False
-
-    async def _fetch_copy(self, node: NodeName) -> Plan | None:
-        """Return a node's copy; None if its agent runs but is too old to send it."""
-        bus = self._bus
-        with suppress(NoResponders):
-            return await bus.call_node(node, AGENT_ENCRYPTION_PLAN, Empty(), timeout=RESPONSE_SECONDS)
-        await bus.call_node(node, AGENT_STATUS.decoded_as(Empty), Empty(), timeout=RESPONSE_SECONDS)
-        with suppress(NoResponders):  # the agent may have started between the two requests
-            return await bus.call_node(node, AGENT_ENCRYPTION_PLAN, Empty(), timeout=RESPONSE_SECONDS)
-        return None
 
 
 def _validate_plan(copy: Plan) -> None:

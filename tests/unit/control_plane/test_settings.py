@@ -35,12 +35,6 @@ def test_higher_priority_config_source_overrides_lower(tmp_path, count):
     assert config.sources.by_setting["concurrency"].endswith(names[-1] if names else "ipam.toml")
 
 
-def test_control_plane_accepts_legacy_setting_names_in_environment_variables():
-    plan = read_plan((), {"CILIA_IPAM__LEASE_SECONDS": "77", "CILIA_IPAM__POLS": "x", "CILIA_LOG_LEVEL": "error"})
-    assert plan.components[0].config.stale_seconds == 77
-    assert plan.component_variables == {"CILIA_IPAM__LEASE_SECONDS"}
-
-
 @pytest.mark.parametrize(
     ("flags", "message"),
     [

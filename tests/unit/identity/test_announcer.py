@@ -2,7 +2,6 @@
 
 import asyncio
 from contextlib import asynccontextmanager
-from unittest.mock import AsyncMock
 
 import msgspec
 from msgspec.structs import replace
@@ -10,7 +9,7 @@ from msgspec.structs import replace
 from cilia.contracts.identity_service import PodsChanged
 from cilia.contracts.tables import Endpoint
 from services.identity.address_history import MAX_CHANGED, MAX_REUSED, AddressHistory
-from services.identity.announcer import PERMISSION_SECONDS, announce_changes
+from services.identity.announcer import announce_changes
 from tests.fakes.clock import in_fake_time, now
 from tests.unit.agent.loops import running
 from tests.unit.agent.scripted_bus import ScriptedBus
@@ -26,12 +25,11 @@ async def sent_within(bus, seconds):
 
 
 @asynccontextmanager
-async def announcing(*, is_permitted=True):
+async def announcing():
     bus, history, loaded = ScriptedBus(), AddressHistory(now), asyncio.Event()
-    bus.may_subscribe = AsyncMock(return_value=is_permitted)
     async with running(lambda: announce_changes(bus, history, loaded)):
         loaded.set()
-        assert await sent_within(bus, 0.1) == [EVERYTHING] * is_permitted
+        assert await sent_within(bus, 0.1) == [EVERYTHING]
         yield bus, history
 
 
@@ -55,12 +53,3 @@ async def test_mass_pod_changes_are_announced_in_one_bounded_message():
             for address in range(2000):
                 history.record_change(str(address), before, after)
             assert [(len(each.addresses), each.everything) for each in await sent_within(bus, 5)] == [expected]
-
-
-@in_fake_time
-async def test_pod_changes_are_not_announced_until_nats_permissions_allow_it():
-    async with announcing(is_permitted=False) as (bus, history):
-        history.record_change("a", OLD, NEW)
-        assert await sent_within(bus, 600) == []
-        bus.may_subscribe.return_value = True
-        assert await sent_within(bus, PERMISSION_SECONDS) == [PodsChanged(("a",), everything=True)]

@@ -217,10 +217,7 @@ async def open_check(
         ports = {pod.node: probe.node_echo_port for pod, probe in opened if probe.node_echo_port}
         hosts = [_host_peer(node, ports.get(node.name, 0)) for node in nodes]
         if len(nodes) > 1 and (closed := [host.node for host in hosts if not host.tcp_port]):
-            inform(
-                f"TCP to {join_few(closed)} is not tested: "
-                "the node's health check port is already in use, or the agent is too old"
-            )
+            inform(f"TCP to {join_few(closed)} is not tested: the node's health check port is already in use")
         exposures: Sequence[ProbeService] = ()
         with _warn_on_failure("Services are not tested"):
             exposures = await _await_shielded(create_services(session, namespace, pods))
@@ -251,9 +248,7 @@ async def _open(session: Session, namespace: str, node: Node, role: Role) -> tup
     request = OpenProbe(namespace, f"{role}-{node.name}", labels, node_listens=is_server)
     probe = await session.call_node(node.name, probes.AGENT_PROBE_OPEN, request)
     addresses = tuple(filter(None, (probe.ipv4, probe.ipv6)))
-    return Peer(
-        role, addresses, node.name, f"{request.namespace}/{request.name}", serves_applications=probe.serves_applications
-    ), probe
+    return Peer(role, addresses, node.name, f"{request.namespace}/{request.name}"), probe
 
 
 def _host_peer(node: Node, tcp_port: int) -> Peer:

@@ -230,8 +230,6 @@ def as_row(result: Result) -> Tried:
 def plan_rule_steps(paths: Sequence[ProbePath], with_envoy: Collection[NodeName]) -> tuple[list[Step], list[str]]:
     """Return the steps for the ends of some network paths, and a sentence for each part skipped."""
     of_clients = [each for each in paths if each.source.role is Role.CLIENT and not each.via]
-    if old := sorted({each.source.node for each in of_clients if not each.source.serves_applications}):
-        return [], [f"skipped DNS rules and HTTP rules: the agent on {join_few(old)} is too old"]
     pairs = [each for each in of_clients if each.destination.pod and (each.protocol, each.port) == WEB_PORT]
     steps = [*_dns_steps(pairs, [each for each in of_clients if each.destination.role is Role.WORLD])]
     lacking = sorted({each.source.node for each in pairs}.difference(with_envoy))

@@ -34,8 +34,6 @@ class Peer:
     """Pod as ``namespace/name``; empty for a node and the world."""
     tcp_port: int = 0
     """TCP port on which a node or a server in the world responds; 0: there is none."""
-    serves_applications: bool = False
-    """The pod can send and answer DNS queries and HTTP requests."""
     has_host_firewall: bool = False
     """A host policy may deny the pings of pods to this node."""
 

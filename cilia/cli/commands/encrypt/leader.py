@@ -11,8 +11,6 @@ from cilia.cli.commands.output import disable_slow_hints, hint_if_slow, inform
 from cilia.client.encryption import describe_plan, list_stragglers, poll_status
 from cilia.client.session import Session
 from cilia.contracts.encryption import EncryptionStatus, Phase, Plan, Step, Straggler
-from cilia.contracts.messages import Empty
-from cilia.contracts.replicas import REPLICA_STATUS
 from cilia.runtime.errors import Failure, NoResponders, Unavailable
 from cilia.runtime.text.lists import MAX_NAMES
 
@@ -23,15 +21,6 @@ REPORT_SECONDS: Final = 5.0
 """Time after which a step's stragglers are named, and the least time between two such lines."""
 BLOCKED_SECONDS: Final = 15.0
 """Time for which probes must keep failing. It covers two of WireGuard's handshake retries."""
-
-
-class OldIpam(Failure):
-    """ipam has a leader that does not serve the encryption calls."""
-
-    def __init__(self) -> None:
-        super().__init__(
-            "this cluster's ipam component does not support encryption; upgrade Cilia first (docs/operations/upgrade.md)"
-        )
 
 
 class PlanSuperseded(Failure):
@@ -81,7 +70,6 @@ async def fetch_status(session: Session) -> EncryptionStatus:
     """Return the leader's status, retrying for as long as an election may take.
 
     Raises:
-        OldIpam: The leader does not know the call.
         Refused, Unavailable: The call is not permitted, or no leader responds.
     """
     clock = asyncio.get_running_loop().time
@@ -92,11 +80,7 @@ async def fetch_status(session: Session) -> EncryptionStatus:
                 break
             await asyncio.sleep(POLL_SECONDS)
     if isinstance(response, NoResponders):
-        replicas = await session.call_replicas(REPLICA_STATUS.of("ipam"), Empty())
-        if not any(each.leading for each in replicas):
-            raise Unavailable("ipam", "the component has no leader; see 'cilia status'")
-        if isinstance(response := await poll_status(session), NoResponders):  # the election may just have ended
-            raise OldIpam
+        raise Unavailable("ipam", "the component has no leader; see 'cilia status'")
     if isinstance(response, Failure):
         raise response
     return response

@@ -56,7 +56,6 @@ def add_parser(commands: Parsers) -> None:
     )
     start.add_argument(
         "--external-host",
-        "--world",
         action="store_true",
         help="add an external host, behind a router that has no routes to pods",
     )

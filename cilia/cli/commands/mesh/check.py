@@ -85,12 +85,10 @@ async def _check_pod_paths(session: Session, remotes: Sequence[str]) -> list[Che
 async def _read_cluster(session: Session) -> _ClusterReply:
     report, encryption = await fetch_report(session), await find_status(session)
     try:
-        if (services := await read_sharing(session)) is not None:
-            return _ClusterReply(report, ClusterView(services, report), encryption)
-        reason = "the loadbalancer component is too old"
+        services = await read_sharing(session)
     except Failure as failure:
-        reason = str(failure)
-    return _ClusterReply(report, Check(session.cluster, Level.OK, f"Services not checked: {reason}"), encryption)
+        return _ClusterReply(report, Check(session.cluster, Level.OK, f"Services not checked: {failure}"), encryption)
+    return _ClusterReply(report, ClusterView(services, report), encryption)
 
 
 async def _query_cluster(name: str, named: Container[str]) -> _ClusterReply | Check:

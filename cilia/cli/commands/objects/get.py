@@ -2,25 +2,23 @@
 
 import argparse
 import time
-from collections.abc import Mapping, Sequence, Set
+from collections.abc import Sequence, Set
 from functools import partial
-from typing import Any
 
 from cilia.cli.commands.arguments import Parsers, add_names, add_output, add_scope, add_selector, leaf_command
 from cilia.cli.commands.grammar import ALIASES, KINDS, OBJECT_KINDS
 from cilia.cli.commands.objects.files import read_objects
 from cilia.cli.commands.objects.gateways import GATEWAY_COLUMNS, KINDS_WITH_STATUS, describe_objects
 from cilia.cli.commands.objects.stored import Row, StoredObject, key_of, select_objects
-from cilia.cli.commands.objects.stores import STORES, Store
+from cilia.cli.commands.objects.stores import STORES
 from cilia.cli.commands.policy.changes import as_yaml
 from cilia.cli.commands.policy.files import add_file_options
 from cilia.cli.commands.session import with_session
 from cilia.client.formatting import format_age
-from cilia.client.gateways.state import GatewaysUnsupported, refuses_kind
 from cilia.client.session import Session
-from cilia.contracts.kinds import edition_of, kind_of, kinds_of
+from cilia.contracts.kinds import kind_of, kinds_of
 from cilia.contracts.names import display_key, suggest
-from cilia.runtime.errors import BadInput, Refused
+from cilia.runtime.errors import BadInput
 
 _KINDS_HELP = (
     "all, policies, cnp, ccnp, netpol, ccg, services, endpointslices, ippools, gateways, httproutes, or a kind's name"
@@ -74,7 +72,7 @@ async def _show_objects(kinds: Set[str], keys: Sequence[str], arguments: argpars
     stored: dict[str, Row] = {}
     for owner, store in STORES.items():
         if own := kinds & kinds_of(owner).keys():  # the other components may be down
-            stored |= await _read_known_kinds(session, store, own)
+            stored |= await store.read(session, own)
     found, output = select_objects(arguments, stored, keys), arguments.output
     if arguments.namespace and not keys and len(kinds) > 1:
         found = [each for each in found if each.namespace]
@@ -90,19 +88,6 @@ async def _show_objects(kinds: Set[str], keys: Sequence[str], arguments: argpars
     else:
         rows = [(each.key,) if output.form == "name" else _format_row(each) for each in found]
         output.table(("object", "author", "age"), rows, empty="no objects")
-
-
-async def _read_known_kinds(session: Session, store: Store[Any, Any], kinds: Set[str]) -> Mapping[str, Row]:
-    """Read objects. An older component refuses the newer kinds, of which it has none."""
-    try:
-        return await store.read(session, kinds)
-    except Refused as error:
-        newest = max(map(edition_of, kinds))
-        if not newest or not refuses_kind(error):
-            raise
-        if older := {name for name in kinds if edition_of(name) < newest}:
-            return await _read_known_kinds(session, store, older)
-        raise GatewaysUnsupported("egress gateways" if "CiliumEgressGatewayPolicy" in kinds else "gateways") from error
 
 
 def _format_row(stored: StoredObject) -> tuple[str, ...]:

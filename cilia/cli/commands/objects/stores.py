@@ -34,7 +34,6 @@ from cilia.contracts.tables import POLICIES
 from cilia.model.balancing.manifests import ServiceManifests
 from cilia.model.policy.language.manifests import Manifests, PolicyManifests
 from cilia.model.policy.language.parse import ParsedPolicy
-from cilia.runtime.errors import Failure
 
 T = TypeVar("T")
 R = TypeVar("R")
@@ -93,8 +92,6 @@ async def _read_services(session: Session, kinds: Collection[str]) -> Mapping[st
     rows: dict[str, Row] = {}
     while True:
         page = await session.call(LOADBALANCER_GET, GetObjects(kinds=tuple(sorted(kinds)), after=max(rows, default="")))
-        if page.has_more is None:
-            raise Failure("the loadbalancer component is too old to list objects; upgrade it, or use 'cilia service'")
         rows |= {each.spec.key: each for each in page.objects}
         rows |= page.documents
         if not page.has_more:

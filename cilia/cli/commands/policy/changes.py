@@ -6,7 +6,7 @@ from collections.abc import Iterable, Iterator, Mapping, Sequence
 from difflib import unified_diff
 from types import MappingProxyType
 
-from msgspec.structs import force_setattr, replace
+from msgspec.structs import replace
 
 from cilia.cli.commands.arguments import add_dry_run, add_output, add_seconds
 from cilia.cli.commands.output import inform, warn
@@ -22,7 +22,7 @@ from cilia.contracts.inspection import POLICY_IDLE, Condition, InspectPolicies
 from cilia.contracts.loadbalancer import ServicesChanged
 from cilia.contracts.names import display_key
 from cilia.contracts.policies import ApplyPolicies, ChangeAction, NodeForecast, PoliciesChanged, PolicyChange
-from cilia.contracts.realisation import POLICY_WAIT, NodeRealised, Realised, WaitRealised
+from cilia.contracts.realisation import POLICY_WAIT, Realised, WaitRealised
 from cilia.contracts.tables import PolicyObject, Staleness, policy_name
 from cilia.manifests.documents import describe_enforced_part
 from cilia.model.policy.stored.recovery import decode_document
@@ -44,19 +44,7 @@ class ChangeReport(PoliciesChanged, frozen=True):
     dry_run: bool = False
     warnings: tuple[str, ...] = ()
     realisation: Realised | None = None
-    """Outcome of ``--wait``. The following fields repeat it for scripts written for older
-    releases.
-    """
-    complete: bool | None = None
-    nodes: tuple[NodeRealised, ...] = ()
-    stragglers: tuple[NodeName, ...] = ()
-    storing_milliseconds: float = 0.0
-    reasons: tuple[str, ...] = ()
-
-    def __post_init__(self) -> None:
-        if self.realisation is not None:
-            for name in ("complete", "nodes", "stragglers", "storing_milliseconds", "reasons"):
-                force_setattr(self, name, getattr(self.realisation, name))
+    """Outcome of ``--wait``."""
 
 
 def add_change(parser: argparse.ArgumentParser, result: object = ChangeReport, *, of_policies: bool = True) -> None:

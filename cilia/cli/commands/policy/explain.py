@@ -32,16 +32,6 @@ class NoSuggestion(Failure):
         super().__init__(f"no policy is suggested for {explained.source} -> {explained.destination}: {reason}")
 
 
-class RequestIgnored(Failure):
-    """An older component evaluated only the connection, and ignored the HTTP request."""
-
-    def __init__(self) -> None:
-        super().__init__(
-            "the cluster's components are too old to evaluate an HTTP or TLS request; "
-            "upgrade them, or omit options such as --method, --path and --server-name"
-        )
-
-
 def add_subcommands(subcommands: Parsers) -> None:
     """Add the subcommand."""
     parser = command(
@@ -115,12 +105,6 @@ def _http_request(arguments: argparse.Namespace) -> HttpRequest | None:
     return read_request(request, IpProtocol.TCP, arguments.query)
 
 
-def check_evaluated(arguments: argparse.Namespace, explained: Explained) -> None:
-    """Raise RequestIgnored if the command line has a request, and the explanation has none."""
-    if _http_request(arguments) and not explained.request:
-        raise RequestIgnored
-
-
 def flow_request(arguments: argparse.Namespace) -> ExplainFlow:
     """Return the flow that the command line describes.
 
@@ -171,7 +155,6 @@ def run(arguments: argparse.Namespace) -> int:
 
 def print_explanation(arguments: argparse.Namespace, explained: Explained) -> int:
     """Print an explanation; returns the exit code."""
-    check_evaluated(arguments, explained)
     if arguments.yaml:
         suggestions = [side.suggestion for side in (explained.egress, explained.ingress) if not side.allowed]
         if not suggestions or not all(suggestions):

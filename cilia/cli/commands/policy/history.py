@@ -9,7 +9,7 @@ from msgspec.structs import replace
 from cilia.cli.commands.arguments import Parsers, add_namespace, add_output, add_seconds, command, parse_count, qualify
 from cilia.cli.commands.output import say
 from cilia.cli.commands.policy.changes import add_change, await_realised, conclude, diff, is_dry_run, report_change
-from cilia.cli.commands.policy.explain import add_flow_options, check_evaluated, flow_request
+from cilia.cli.commands.policy.explain import add_flow_options, flow_request
 from cilia.cli.commands.policy.host_check import check_hosts
 from cilia.cli.commands.policy.names import NAME_HELP, find_named
 from cilia.cli.commands.session import with_session
@@ -193,7 +193,6 @@ async def show_blame(arguments: argparse.Namespace, session: Session) -> None:
         return response.explained
 
     explained = await explain_in_cluster(session, flow_request(arguments), explain)
-    check_evaluated(arguments, explained)
     blamed = Blamed(explained, tuple(origins[each] for each in explained.deciding))
     if arguments.output.is_data:
         arguments.output.data(blamed)

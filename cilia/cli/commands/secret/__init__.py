@@ -83,7 +83,7 @@ class StoredSecretsView(SecretsEncryption, frozen=True, kw_only=True):
 def add_subcommands(subcommands: Parsers) -> None:
     """Add the subcommands."""
     for name, summary in (
-        ("decrypt", "store secrets unencrypted in etcd, to prepare a rollback to an older release"),
+        ("decrypt", "store secrets unencrypted in etcd"),
         ("encrypt", "store secrets encrypted again, which is the default on a cluster with TLS"),
     ):
         parser = command(subcommands, name, with_session(convert_secrets), summary, f"  cilia secret {name}\n")
@@ -100,7 +100,7 @@ async def convert_secrets(arguments: argparse.Namespace, session: Session) -> No
         except NoResponders:
             if component is not Role.MESH:
                 raise
-            inform("mesh: not running, or of an older release; skipped")
+            inform("mesh: not running; skipped")
             continue
         views.append(StoredSecretsView(result.encrypted, result.clear, result.warning, component=component))
         if request.is_enabled and result.clear:

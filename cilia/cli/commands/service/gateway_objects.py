@@ -1,7 +1,7 @@
 """Reads files whose Gateways, routes and Ingresses may belong to other controllers.
 
-Release 0.3 skipped all of them beside a policy or a Service, so they must not make such a command
-fail. It rejected them on their own and with ``--strict``, where they are now always read.
+Beside a policy or a Service, those of other controllers are skipped. On their own, and with
+``--strict``, they are always read.
 """
 
 import argparse
@@ -16,7 +16,6 @@ from cilia.cli.commands.kubernetes.choice import is_kubernetes
 from cilia.cli.commands.policy.clusters import open_sessions
 from cilia.cli.commands.policy.files import read_files
 from cilia.cli.commands.session import open_session
-from cilia.client.gateways.state import refuses_kind
 from cilia.client.session import Session
 from cilia.contracts.kinds import KINDS, kind_of
 from cilia.contracts.loadbalancer import LOADBALANCER_GET, GetObjects
@@ -24,7 +23,7 @@ from cilia.contracts.origins import is_imported
 from cilia.manifests.documents import Value
 from cilia.model.gateway.ownership import PARENT_KINDS, choose_own, key_of
 from cilia.model.policy.language.manifests import Manifests
-from cilia.runtime.errors import Refused, Unavailable
+from cilia.runtime.errors import Unavailable
 
 T = TypeVar("T")
 _KUBERNETES = "on Kubernetes, use kubectl for it"
@@ -90,16 +89,8 @@ async def _read_clusters(arguments: argparse.Namespace, kinds: Collection[str]) 
 async def _read_stored(session: Session, kinds: Collection[str]) -> dict[str, Value]:
     found: dict[str, Value] = {}
     while True:
-        try:
-            page = await session.call(
-                LOADBALANCER_GET, GetObjects(kinds=tuple(sorted(kinds)), after=max(found, default=""))
-            )
-        except Refused as error:
-            if not refuses_kind(error):
-                raise
-            page = None
-        if page is None or page.has_more is None:
-            raise _NotApplicable(f"the loadbalancer component of {session.cluster} is too old to serve gateways")
+        request = GetObjects(kinds=tuple(sorted(kinds)), after=max(found, default=""))
+        page = await session.call(LOADBALANCER_GET, request)
         if any(is_imported(each.author) for each in page.documents.values()):
             raise _NotApplicable(_KUBERNETES)
         found |= {key: json.loads(each.document) for key, each in page.documents.items()}

@@ -82,7 +82,7 @@ def _build_view(spec: PoolSpec, document: str, used: int, conditions: tuple[Cond
 
 def _format_row(pool: BalancerPool) -> tuple[object, ...]:
     free = "disabled" if pool.is_disabled else "plenty" if pool.free == MAX_SHOWN_COUNT else pool.free
-    announced = "yes" if pool.announces else "no"  # release 0.2 sends no condition
+    announced = "yes" if pool.announces else "no"  # a condition overrides it
     for each in pool.conditions:
         announced = each.reason.lower() if each.reason in ("Pending", "Conflict") else "yes" if each.status else "no"
     return pool.name, ",".join(pool.blocks), pool.used, free, announced, pool.selector or "all"

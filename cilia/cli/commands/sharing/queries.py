@@ -18,15 +18,13 @@ MAX_QUERIED: Final = 4
 """Maximum number of other clusters that a command about one Service connects to."""
 
 
-async def read_sharing(session: Session, name: str = "") -> dict[str, Sharing] | None:
-    """Return the summary of one Service, or of all; None if the loadbalancer is too old for it."""
+async def read_sharing(session: Session, name: str = "") -> dict[str, Sharing]:
+    """Return the summary of one Service, or of all."""
     found: dict[str, Sharing] = {}
     while True:
         request = GetObjects(name, after=max(found, default=""), sharing=True)
         page = await session.call(LOADBALANCER_GET, request)
-        if page.sharing is None:
-            return None
-        found |= page.sharing
+        found |= page.sharing or {}
         if not page.has_more:
             return found
 

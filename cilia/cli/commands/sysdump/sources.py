@@ -16,13 +16,13 @@ from cilia.cli.commands.sysdump.collection import Collection
 from cilia.cli.localcluster.discovery import cluster_names, state_directory
 from cilia.client.data import as_data
 from cilia.client.egress import read_egress_policies
-from cilia.client.gateways.state import Gateways, GatewaysUnsupported
+from cilia.client.gateways.state import Gateways
 from cilia.client.session import Session
 from cilia.contracts import services
 from cilia.contracts.agent import AGENT_ENDPOINT_LIST, AGENT_MAP_GET, AGENT_MAP_LIST, AGENT_STATUS, MapQuery
 from cilia.contracts.calls import Call, Q, R
 from cilia.contracts.egress import AGENT_EGRESS, AskEgress, EgressPolicy
-from cilia.contracts.encryption import IPAM_ENCRYPTION_STATUS, EncryptionStatus
+from cilia.contracts.encryption import IPAM_ENCRYPTION_STATUS
 from cilia.contracts.fqdn import AGENT_FQDN_LIST, ListFqdns
 from cilia.contracts.history import POLICY_HISTORY, HistoryQuery
 from cilia.contracts.ids import NodeName
@@ -63,7 +63,7 @@ async def collect_cluster(session: Session, collection: Collection) -> None:
     parts.append(collection.add("tables/policies.json", _read_policies(session)))
     history = session.call(POLICY_HISTORY, HistoryQuery(limit=MAX_REVISIONS, brief=True))
     parts.append(collection.add("policy-history.json", history))
-    parts.append(collection.add("encryption.json", _read_encryption(session)))
+    parts.append(collection.add("encryption.json", session.call(IPAM_ENCRYPTION_STATUS, Empty())))
     parts.append(collection.add("tables/egress.json", _read_egress(session)))
     parts.append(_collect_mesh(session, collection))
     parts.append(collect_gateways(session, collection))
@@ -89,17 +89,10 @@ async def _read_policies(session: Session) -> list[dict[str, Any]]:
     return found
 
 
-async def _read_encryption(session: Session) -> EncryptionStatus | None:
-    try:
-        return await session.call(IPAM_ENCRYPTION_STATUS, Empty())
-    except NoResponders:  # an older ipam lacks the call
-        return None
-
-
 async def _read_egress(session: Session) -> dict[str, EgressPolicy] | None:
     try:
         return await read_egress_policies(session)
-    except NoResponders:  # the component is too old, or its other tables are reported as missing
+    except NoResponders:  # the component's other tables are reported as missing
         return None
 
 
@@ -149,8 +142,7 @@ async def collect_node(session: Session, collection: Collection, node: NodeName)
     if maps is None:
         return
     collection.put(f"{folder}/maps.json", maps)
-    if any(each.name in PACKED_MAPS for each in maps.maps):  # older agents lack the maps and the call
-        await collection.add(f"{folder}/fqdn.json", ask(AGENT_FQDN_LIST, ListFqdns(expired=True)))
+    await collection.add(f"{folder}/fqdn.json", ask(AGENT_FQDN_LIST, ListFqdns(expired=True)))
     for each in maps.maps:
         if each.entries >= 0 and each.name not in PACKED_MAPS:  # some maps, such as rings, cannot be listed
             asking = ask(AGENT_MAP_GET, MapQuery(each.name, MAX_MAP_ENTRIES))
@@ -196,18 +188,11 @@ async def _run_command(*command: str) -> str:
 
 async def collect_gateways(session: Session, collection: Collection) -> None:
     """Add the status of all objects, and each gateway's configuration and replicas."""
-    state = await collection.read("gateways", _read_state(session))
+    state = await collection.read("gateways", Gateways.read(session))
     if state and state.statuses:
         collection.put("gateways/status.json", state.statuses)
         for gateway in state.workloads:
             await collection.add(f"gateways/{gateway}.json", _read_gateway(state, gateway))
-
-
-async def _read_state(session: Session) -> Gateways | None:
-    try:
-        return await Gateways.read(session)
-    except GatewaysUnsupported:
-        return None
 
 
 async def _read_gateway(state: Gateways, gateway: str) -> dict[str, object]:

@@ -65,7 +65,7 @@ def advise_on_names(
             suggestion = allow_policy(
                 subject, peer, packet, egress=True, home=home, name=name, servers=servers, layer7=layer7
             )
-            side = structs.replace(side, suggestion=suggestion, remedy=suggestion)
+            side = structs.replace(side, suggestion=suggestion)
             if any(each.party is None for each in servers):
                 notes.append("the suggested DNS rule trusts every server; add the pod's DNS server as its peer")
     needs_names = bool(patterns) and peer.is_external and peer.address is not None and not peer.names

@@ -1,7 +1,7 @@
 """Records where the flow history is incomplete, so that queries can warn about missing flows.
 
 For each node, SQLite tables list the gaps in its history, and show whether the first flow that the
-node ever reported is still stored. Older releases ignore these tables.
+node ever reported is still stored.
 """
 
 from collections.abc import Collection, Mapping

@@ -6,7 +6,7 @@ cursor of the replica that has advanced least.
 
 from collections.abc import Hashable, Sequence
 from functools import reduce
-from itertools import groupby, pairwise, repeat
+from itertools import groupby, pairwise
 from operator import attrgetter, itemgetter
 
 import msgspec
@@ -15,7 +15,7 @@ from msgspec.structs import replace
 from cilia.contracts.flow_events import Flow, HistoryGap, RecalledFlows, RecallFlows
 from cilia.contracts.timeline import Span
 from cilia.flows.relay.gaps import common_gaps, describe_gaps, limit_gaps, overlapping
-from cilia.flows.relay.history import MAX_SHIFT_NS, flow_key
+from cilia.flows.relay.history import flow_key
 from services.hubble.history.database import FOREVER, PAGE_BYTES
 
 
@@ -33,7 +33,7 @@ def with_downtime(page: RecalledFlows, request: RecallFlows, spans: Sequence[Spa
 
 
 def _with_gaps(page: RecalledFlows, request: RecallFlows, gaps: Sequence[HistoryGap]) -> RecalledFlows:
-    """Set a page's gaps. Older relays print every caveat, so only a gap's last page has one."""
+    """Set a page's gaps. Only a gap's last page has its caveat, so that clients print it once."""
     gaps = limit_gaps(overlapping(gaps, *period_of(request, page.next)))
     return replace(
         page, gaps=gaps, caveat=describe_gaps([gap for gap in gaps if not gap.since_ns < page.next < gap.until_ns])
@@ -58,10 +58,8 @@ def _merge_flows(request: RecallFlows, pages: Sequence[RecalledFlows]) -> tuple[
     step = 1 if request.oldest_first else -1
     following = step * min((step * page.next for page in pages if page.next), default=0)
     placed: dict[Hashable, tuple[int, Flow]] = {}
-    # An older replica reports no shifts. This guess may repeat a flow, which the relay removes.
-    assumed_shift = 0 if request.oldest_first else MAX_SHIFT_NS
     for page in pages:
-        for flow, shift in zip(page.flows, page.shifts or repeat(assumed_shift), strict=False):
+        for flow, shift in zip(page.flows, page.shifts, strict=True):
             place = flow.time_ns + shift
             if page.next == following or step * place < step * following:
                 placed.setdefault(flow_key(flow), (place, flow))

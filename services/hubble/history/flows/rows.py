@@ -50,12 +50,12 @@ CREATE TRIGGER IF NOT EXISTS unused AFTER UPDATE ON terms WHEN new.uses = 0 BEGI
 END;
 """
 IS_LAYER7: Final = 2
-"""``is_record`` of a DNS or HTTP flow. Older versions then leave it out of queries for packets."""
+"""``is_record`` of a DNS or HTTP flow. Queries for packets leave it out."""
 CONTEXTS: Final = "terms WHERE json >= '{'"
 PEERS: Final = "terms WHERE json < '{'"
 """Contexts are stored as JSON objects, and peers as JSON arrays."""
 OWNER_LABEL: Final = "cilia:owner="
-"""A peer's owner is stored as its last label, because older versions reject a fifth element."""
+"""A peer's owner is stored as its last label: the array has four elements."""
 
 
 class Peer(NamedTuple):
@@ -125,7 +125,7 @@ def decode_term(text: str) -> Flow | Peer:
 def encode_numbers(flow: Flow, place: int) -> str:
     """Return as JSON the values that are unique to a flow and that no filter uses."""
     totals = flow.totals and msgspec.structs.astuple(flow.totals)
-    if flow.dns:  # it has no totals, and older versions could not read a further element
+    if flow.dns:  # it has no totals, so its numbers take their place
         totals = (flow.dns.ttl, flow.dns.latency_us, 0, 0, 0, False)
     elif flow.http:
         totals = (0, flow.http.latency_us, 0, 0, 0, False)

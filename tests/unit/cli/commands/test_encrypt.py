@@ -19,7 +19,6 @@ from cilia.contracts.encryption import (
     Straggler,
 )
 from cilia.contracts.messages import Problem, ProblemCode
-from cilia.contracts.replicas import ReplicaStatus
 from cilia.contracts.tables import PolicyObject, WireguardKey
 from cilia.model.policy.language.enforcement import AUDIT
 from cilia.runtime.errors import Refused
@@ -142,11 +141,9 @@ def test_encrypt_skip_command_warns_that_skipped_nodes_lose_connectivity(encrypt
 
 
 @pytest.mark.parametrize("verb", ["status", "enable", "disable", "rotate"])
-@pytest.mark.parametrize(("leads", "code", "text"), [(True, 1, "upgrade Cilia"), (False, 3, "no leader")])
-def test_encrypt_command_distinguishes_outdated_ipam_from_missing_leader(cluster, verb, leads, code, text):
-    cluster.answers["request.ipam.status"] = (ReplicaStatus("one", leads),)
+def test_encrypt_command_reports_missing_leader(cluster, verb):
     run = cluster.run("encrypt", verb)
-    assert (run.code, text in run.err, cluster.messages(CHANGE)) == (code, True, [])
+    assert (run.code, "no leader" in run.err, cluster.messages(CHANGE)) == (3, True, [])
 
 
 def policy(name, mode, **metadata):

@@ -12,12 +12,12 @@ from tests.unit.ipam.encryption.rig import running
 
 @pytest.fixture
 def run(cluster, monkeypatch):
-    def run_from(phase, line, *, has_old_agent=False):
+    def run_from(phase, line, *, has_wireguard=True):
         @asynccontextmanager
         async def open_session(_):
             async with running() as rig:
                 await rig.agent(1)
-                await rig.agent(2, is_old=has_old_agent)
+                (await rig.agent(2)).has_wireguard = has_wireguard
                 await rig.change(phase)
                 yield Session(rig.broker.bus(), "test")
 
@@ -41,8 +41,8 @@ def test_encrypt_command_waits_until_ipam_leader_finishes_the_change(run, phase,
     assert (done.code, done.out) == (0, f"{result}\n"), done.err
 
 
-def test_outdated_agent_blocking_encryption_change_can_be_skipped(run):
-    late = run(Phase.OFF, "enable --timeout 10", has_old_agent=True)
-    assert (late.code, "Waiting for n2 (its agent is too old" in late.err) == (3, True)
-    assert run(Phase.STRICT, "skip n9", has_old_agent=True).code == 2
-    assert run(Phase.STRICT, "skip n2", has_old_agent=True).out == "encryption is on for pod traffic\n"
+def test_node_blocking_encryption_change_can_be_skipped(run):
+    late = run(Phase.OFF, "enable --timeout 10", has_wireguard=False)
+    assert (late.code, "Waiting for n2 (" in late.err, "lacks WireGuard" in late.err) == (3, True, True)
+    assert run(Phase.STRICT, "skip n9", has_wireguard=False).code == 2
+    assert run(Phase.STRICT, "skip n2", has_wireguard=False).out == "encryption is on for pod traffic\n"

@@ -1,15 +1,8 @@
 """Gateway objects of other controllers do not make a command fail that worked in release 0.3."""
 
 import json
-from unittest.mock import AsyncMock
 
-import pytest
-
-from cilia.cli.commands.service import gateway_objects
-from cilia.contracts.loadbalancer import ObjectsGot
-from cilia.contracts.messages import Problem, ProblemCode
 from cilia.model.gateway.ownership import choose_own, key_of
-from cilia.runtime.errors import Refused
 from tests.unit.cli.commands.fake_cluster import FakeCluster
 from tests.unit.model.gateway.world import authority, gateway, make, route, service
 
@@ -48,9 +41,3 @@ def test_objects_belong_to_cilia_through_their_class_or_parent_or_because_they_a
     assert own([*FOREIGN, gateway()]) == {"web", "ca", "elsewhere"}
     assert own([*reversed(FOREIGN), ours]) == {"eg", "beside", "ca", "elsewhere"}
     assert own([CLASSLESS], [make("IngressClass", "c", annotations=default)]) == own([CLASSLESS], [CLASSLESS]) == {"i"}
-
-
-@pytest.mark.parametrize("response", [ObjectsGot(()), Refused(Problem(ProblemCode.INVALID, "kinds: is not one of"))])
-async def test_older_loadbalancer_gets_no_gateway_objects(response):
-    with pytest.raises(gateway_objects._NotApplicable, match="too old"):
-        await gateway_objects._read_stored(AsyncMock(call=AsyncMock(side_effect=[response])), ["Gateway"])

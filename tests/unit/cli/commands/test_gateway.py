@@ -1,16 +1,12 @@
-"""Tests the pure parts of ``cilia gateway``, and its answer to an older cluster."""
-
-from types import SimpleNamespace
+"""Tests the pure parts of ``cilia gateway``."""
 
 import pytest
 
 from cilia.cli.commands.grammar import reorder_arguments
-from cilia.client.gateways.state import GatewaysUnsupported, has_gateways
 from cilia.client.gateways.urls import decide_url, read_url
 from cilia.contracts.gateway_routes import Filters, HeaderChanges, Match, PathChange
 from cilia.contracts.gateways import GatewayListener, ListenerProtocol
 from cilia.contracts.http_requests import HttpRequest
-from cilia.contracts.loadbalancer import ObjectsGot
 from cilia.migration.gateways import describe_gateway_differences
 from cilia.model.gateway.matching.forwarding import apply_filters, change_path, with_forwarded_headers
 from cilia.runtime.errors import BadInput
@@ -60,14 +56,6 @@ def test_backend_gets_the_changed_headers_and_no_forged_forwarded_header():
 def test_the_word_gateway_is_still_a_kind_and_a_pod():
     assert reorder_arguments(["get", "gateway", "a"]).words == ["get", "gateway", "a"]
     assert reorder_arguments(["explain", "gateway", "db", "80"]).words == ["policy", "explain", "gateway", "db", "80"]
-
-
-async def test_older_loadbalancer_is_named_as_too_old():
-    async def call(*_):
-        return ObjectsGot(())
-
-    with pytest.raises(GatewaysUnsupported):
-        await has_gateways(SimpleNamespace(call=call))
 
 
 @pytest.mark.parametrize(

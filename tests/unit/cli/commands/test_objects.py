@@ -150,9 +150,3 @@ def test_cilia_delete_deletes_only_selected_objects(cluster: FakeCluster, words:
 
 def test_cilia_get_of_several_kinds_in_namespace_omits_clusterwide_objects(cluster: FakeCluster) -> None:
     assert [each["key"] for each in cluster.run("get", "svc,ippools", "-n", "shop", "-o", "json").json] == [WEB]
-
-
-def test_cilia_get_reports_outdated_loadbalancer_instead_of_incomplete_list(cluster: FakeCluster) -> None:
-    cluster.answers["request.loadbalancer.get"] = ObjectsGot(())
-    run = cluster.run("get", "all")
-    assert (run.code, run.out, "too old" in run.err) == (1, "", True)

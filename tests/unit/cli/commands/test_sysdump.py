@@ -11,13 +11,12 @@ from tests.unit.cli.commands.fake_cluster import UNAVAILABLE, FakeBus, FakeSessi
 from tests.unit.cli.commands.test_encrypt import STATUS, STUCK
 
 
-def test_sysdump_collects_encryption_status_unless_ipam_is_too_old(cluster):
-    cluster.answers[STATUS] = [STUCK, None, UNAVAILABLE]
-    current, old, hung = collections = [Collection(10) for _ in range(3)]
+def test_sysdump_collects_encryption_status_or_its_failure(cluster):
+    cluster.answers[STATUS] = [STUCK, UNAVAILABLE]
+    current, hung = collections = [Collection(10) for _ in range(2)]
     for collection in collections:
         asyncio.run(collect_cluster(FakeSession(FakeBus(cluster), cluster), collection))
     assert json.loads(current.files["encryption.json"])["stragglers"][0]["name"] == "node2"
-    assert "encryption.json" not in {*old.files, *old.failures}
     assert "encryption.json" in hung.failures
 
 

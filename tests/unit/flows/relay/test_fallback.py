@@ -44,7 +44,7 @@ async def test_paused_flow_reader_gets_flows_overwritten_in_ring_buffer_from_his
     assert [type(item) for item in items if not isinstance(item, list)] == [NodeChange] * restart
 
 
-@pytest.mark.parametrize("gaps", [None, (HistoryGap(START + 1500, START + 1600, NODE1),)], ids=["older hubble", "gap"])
+@pytest.mark.parametrize("gaps", [None, (HistoryGap(START + 1500, START + 1600, NODE1),)], ids=["failure", "gap"])
 @in_fake_time
 async def test_flows_missing_from_ring_buffer_and_history_are_counted_as_lost(gaps: tuple[HistoryGap] | None) -> None:
     async with running_nodes(2000) as nodes, in_background(nodes.serve_history(gaps=gaps)):

@@ -30,18 +30,17 @@ from tests.unit.hubble.history.archives import ALL, NOW, flow, in_memory
     st.lists(st.tuples(st.integers(1, 8), st.sampled_from(["a", "b", "ab"])), max_size=30),
     st.integers(1, 9),
     st.booleans(),
-    st.booleans(),
 )
-@example([(1, "a"), (1, "a"), (1, "b"), (1, "b")], 2, False, True)
+@example([(1, "a"), (1, "a"), (1, "b"), (1, "b")], 2, False)
 def test_flow_history_merged_from_replicas_has_each_flow_once(
-    held: list[tuple[int, str]], last: int, forwards: bool, is_old: bool
+    held: list[tuple[int, str]], last: int, forwards: bool
 ) -> None:
     """Flows share times, as connection records do, so the replicas give them different places."""
     flows = {flow(at, time_ns=NOW + time * 600_000): names for at, (time, names) in enumerate(sorted(held))}
 
     async def history(request: RecallFlows) -> RecalledFlows:
         ours, theirs = (Search(sql, request).page() for sql in (a, b))
-        return merge_pages(request, [ours, replace(theirs, shifts=()) if is_old else theirs])
+        return merge_pages(request, [ours, theirs])
 
     async def read() -> list[Flow]:
         agents: Any = SimpleNamespace(history=history)
@@ -53,8 +52,7 @@ def test_flow_history_merged_from_replicas_has_each_flow_once(
     ):
         found = asyncio.run(read())
     assert Counter(found) == Counter([*flows])
-    if forwards or not is_old:
-        assert [each.time_ns for each in found] == sorted((each.time_ns for each in flows), reverse=not forwards)
+    assert [each.time_ns for each in found] == sorted((each.time_ns for each in flows), reverse=not forwards)
 
 
 def test_merged_flow_history_reports_only_gaps_common_to_all_replicas() -> None:
@@ -81,8 +79,8 @@ async def test_flow_history_query_returns_results_of_other_replicas_when_one_fai
         await asyncio.sleep(3600 * (faults.get(number) == "hangs"))
         if number in faults:
             raise Unavailable("history", "its disk fails")
-        gaps = (HistoryGap(10, 20),) if number == 1 else None  # Replica 2 runs an older release.
-        return RecalledFlows((flow(number), flow(3)), 0, 1, gaps=gaps)
+        gaps = (HistoryGap(10, 20),) if number == 1 else (HistoryGap(30, 40),)
+        return RecalledFlows((flow(number), flow(3)), 0, 1, gaps=gaps, shifts=(0, 0))
 
     async def ask() -> tuple[list[int], list[int]]:
         page: Any = await calls[0](ALL)

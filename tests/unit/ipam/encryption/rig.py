@@ -52,10 +52,10 @@ class Rig:
         loops = (self._inform(), self.leader.run(), serve(bus, "ipam", self.requests.calls))
         self.tasks = [asyncio.create_task(loop) for loop in loops]
 
-    async def agent(self, number: int, *, ipv4: str = "", is_old: bool = False) -> EncryptingAgent:
+    async def agent(self, number: int, *, ipv4: str = "") -> EncryptingAgent:
         request = RegisterNode(NodeName(f"n{number}"), ipv4 or f"192.0.2.{number}")
         agent = EncryptingAgent(self.broker.bus(), await self.ipam.register(request))
-        self.tasks.append(asyncio.create_task(agent.run(is_old=is_old)))
+        self.tasks.append(asyncio.create_task(agent.run()))
         await settle()
         return agent
 

@@ -69,14 +69,13 @@ async def test_completed_encryption_rollout_causes_no_etcd_writes_or_messages(mo
         assert bool(rig.etcd.value(KEYS.encryption)) == (mode == "pods")
 
 
-@pytest.mark.parametrize(("is_old", "reason"), [(True, "upgrade"), (False, "lacks WireGuard")])
 @in_fake_time
-async def test_node_unable_to_encrypt_blocks_enabling_but_not_disabling_encryption(is_old: bool, reason: str) -> None:
+async def test_node_unable_to_encrypt_blocks_enabling_but_not_disabling_encryption() -> None:
     async with running() as rig:
-        (await rig.agent(1, is_old=is_old)).has_wireguard = False
+        (await rig.agent(1)).has_wireguard = False
         status = await rig.change(Phase.STRICT)
         assert status.plan.step == Step(Phase.KEYS)
-        assert reason in status.stragglers[0].reason
+        assert "lacks WireGuard" in status.stragglers[0].reason
         assert (await rig.change(Phase.OFF)).plan.is_settled
 
 

@@ -1,20 +1,20 @@
 """Unknown ``CILIA_*`` variables get a warning, and the list of known ones is complete."""
 
 import re
-from importlib import import_module
 from pathlib import Path
 
 import pytest
 from msgspec import Struct
 
 from cilia.cli.commands.cli import main
-from cilia.runtime.configuration.config import old_settings_of, settings_of
+from cilia.runtime.configuration.config import settings_of
 from cilia.runtime.configuration.variables import KNOWN_VARIABLES, SETTINGS, describe_unknown_variables
 from cilia.runtime.diagnostics.logs import LogConfig
 from cilia.runtime.process.lifecycle import run_service
+from tools.reference import variables
+from tools.reference.settings import find_components
 
 ROOT = Path(__file__).parents[4]
-ENTRY_POINT = re.compile(r"run_(blocking_)?service\(")
 
 
 class Config(Struct, frozen=True):
@@ -22,11 +22,8 @@ class Config(Struct, frozen=True):
 
 
 def test_known_environment_variable_list_matches_settings_of_all_components():
-    programs = (path for path in (ROOT / "services").rglob("*.py") if ENTRY_POINT.search(path.read_text()))
-    modules = (import_module(".".join(path.relative_to(ROOT).with_suffix("").parts)) for path in programs)
-    configs = [module.Config for module in modules]
-    variables = {setting.variable for each in configs for setting in (*settings_of(each), *old_settings_of(each))}
-    assert variables == SETTINGS, "update cilia/runtime/configuration/variables.py"
+    assert {setting.variable for each in find_components().values() for setting in settings_of(each)} == SETTINGS
+    assert variables.FILE.read_text() == variables.render(), "run 'make reference'"
 
 
 def test_cli_and_docker_compose_environment_variables_are_recognised():

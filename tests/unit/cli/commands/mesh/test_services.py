@@ -153,9 +153,8 @@ def test_mesh_check_finds_service_mismatch_beyond_first_result_page(
     assert detail.startswith("Service shop/web: west has no backend for port 'tcp'/TCP")
 
 
-@pytest.mark.parametrize("answer", [ObjectsGot(()), UNAVAILABLE])
-def test_mesh_check_reports_outdated_or_missing_loadbalancer_component(pair: Pair, answer: object) -> None:
-    pair.mesh.west.cluster.answers["request.loadbalancer.get"] = answer
+def test_mesh_check_reports_missing_loadbalancer_component(pair: Pair) -> None:
+    pair.mesh.west.cluster.answers["request.loadbalancer.get"] = UNAVAILABLE
     assert "Services not checked" in pair.mesh.east.run("mesh", "check").out
 
 

@@ -137,7 +137,6 @@ def test_policy_wait_with_json_output_includes_changes_and_rollout_status(cluste
     run = cluster.run("policy", "apply", "-f", "-", "--wait", "-o", "json", text=TEXT)
     assert (run.json["changes"][0]["key"], run.json["realisation"]["complete"]) == (DB, True)
     assert [node["node"] for node in run.json["realisation"]["nodes"]] == ["node1", "node2"]
-    assert run.json["realisation"].items() <= run.json.items()
     assert run.err == ""
 
 

@@ -6,7 +6,7 @@ from cilia.contracts.agent import EndpointPolicy, PolicyRule
 from cilia.contracts.flows import FlowPage
 from cilia.model.policy.observed.record import read_flows
 from tests.unit.cli.commands.samples import ENDPOINTS
-from tests.unit.model.policy.explain.test_requests import ask, cluster_with, into_db, port
+from tests.unit.model.policy.explain.test_requests import cluster_with, into_db, port
 from tests.unit.model.policy.observed.test_requests import CONNECTION, hello, request
 
 
@@ -18,12 +18,6 @@ def test_policy_entry_requiring_authentication_is_not_shown_as_denial(cluster):
     rows = cluster.run("policy", "get", "--endpoint", "shop/web").table
     found = {row[-1]: row[1] for row in rows if row[3] == "proxy/TCP"}
     assert found == dict.fromkeys(("path /a", "any request"), "proxy if authenticated")
-
-
-def test_policy_explain_of_http_request_fails_if_policy_component_is_too_old(cluster):
-    cluster.answers["request.policy.explain"] = ask(cluster_with())
-    run = cluster.run("policy", "explain", "shop/web", "shop/db", "80", "--path", "/a")
-    assert (run.out, "too old" in run.err) == ("", True)
 
 
 def test_cli_lists_recorded_http_requests_matching_filter(cluster):
