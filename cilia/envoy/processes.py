@@ -65,6 +65,11 @@ def read_birth(pid: int) -> str | None:
     return None if state == "Z" else f"{Path('/proc/sys/kernel/random/boot_id').read_text().strip()}/{fields[18]}"
 
 
+def describe_exit(code: int) -> str:
+    """Say how a process ended, given its return code as ``subprocess`` reports it."""
+    return f"exited with code {code}" if code >= 0 else f"was ended by signal {-code}"
+
+
 def kill_envoys(directory: Path) -> None:
     """Kill the recorded processes that the caller can see and may signal."""
     for slot in range(MAX_ENVOYS):

@@ -21,7 +21,6 @@ from services.gateway.envoy import envoy_command
 from services.gateway.limits import find_limits
 from services.gateway.probes import Probes
 from services.gateway.supervisor import Supervisor
-from services.gateway.traffic import drain
 
 log = logging.getLogger(__name__)
 
@@ -29,7 +28,6 @@ log = logging.getLogger(__name__)
 async def run(config: Config) -> None:
     """Serve until a signal arrives, and then drain."""
     os.umask(0o077)
-    logging.getLogger("grpclib").setLevel(logging.WARNING)
     _, max_files = resource.getrlimit(resource.RLIMIT_NOFILE)
     with suppress(ValueError):  # the hard limit may be above fs.nr_open
         resource.setrlimit(resource.RLIMIT_NOFILE, (max_files, max_files))
@@ -42,7 +40,7 @@ async def run(config: Config) -> None:
     async def drain_on_signal() -> None:
         async with stop_on_signals(signal.SIGTERM, signal.SIGINT) as stop:
             await stop.wait()
-        if not await finishes_within(config.drain_seconds, drain(supervisor, config.drain_delay_seconds)):
+        if not await finishes_within(config.drain_seconds, supervisor.drain(config.drain_delay_seconds)):
             log.warning("closing the connections that remain after drain_seconds = %g", config.drain_seconds)
         drained.set()
         await asyncio.Event().wait()

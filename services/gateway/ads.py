@@ -1,7 +1,7 @@
 """Serves resources to one Envoy over delta ADS, in batches.
 
-Unlike :mod:`cilia.envoy.xds.server`, it works on changes only, and leaves their order to its
-caller. One message for each cluster would take Envoy quadratic time.
+Unlike :class:`cilia.envoy.xds.server.AdsServer`, it works on changes only, and leaves their order
+to its caller. One message for each cluster would take Envoy quadratic time.
 """
 
 import asyncio
@@ -10,20 +10,17 @@ from collections import defaultdict
 from collections.abc import Iterator, Mapping
 from typing import Any, Final
 
-from grpclib.const import Cardinality, Handler
 from grpclib.server import Stream
 
-from cilia.envoy.xds.schema import DeltaDiscoveryRequest, DeltaDiscoveryResponse
-from cilia.envoy.xds.server import METHOD
-from cilia.envoy.xds.session import CLUSTER, LISTENER, SECRET, Key, Resource
+from cilia.envoy.xds.server import AdsService, delta_response
+from cilia.envoy.xds.session import SECRET, WILDCARD_TYPES, Key, Resource
 from cilia.runtime.concurrency.notify import Broadcast, Wakeup
 
 BATCH: Final = 1000
-_WILDCARD_TYPES: Final = (CLUSTER, LISTENER)
 
 
-class Ads:
-    """A gRPC service. Envoy gets an offered resource as soon as it has subscribed to it.
+class Ads(AdsService):
+    """Envoy gets an offered resource as soon as it has subscribed to it.
 
     Attributes:
         rejected: The resources of the batches that Envoy rejected, with its reason. It may have
@@ -32,20 +29,18 @@ class Ads:
     """
 
     def __init__(self) -> None:
+        super().__init__()
         self.offered: dict[Key, Resource] = {}
         self.rejected: dict[Key, str] = {}
         self.subscribed: set[Key] = set()
         self.progressed = Broadcast()
         self._types: set[str] = set()
         # Envoy does not finish its start until it has an answer of each wildcard type.
-        self._unsent = defaultdict[str, set[str]](set, {kind: set() for kind in _WILDCARD_TYPES})
+        self._unsent = defaultdict[str, set[str]](set, {kind: set() for kind in WILDCARD_TYPES})
         self._unanswered: dict[str, tuple[str, list[str]]] = {}
         self._nonces = itertools.count(1)
         self._wakeup = Wakeup()
         self._one_stream = asyncio.Lock()
-
-    def __mapping__(self) -> dict[str, Handler]:
-        return {METHOD: Handler(self._serve, Cardinality.STREAM_STREAM, DeltaDiscoveryRequest, DeltaDiscoveryResponse)}
 
     @property
     def is_settled(self) -> bool:
@@ -59,7 +54,7 @@ class Ads:
                 self.offered[key] = resource
             else:
                 self.offered.pop(key, None)
-            if key[0] in _WILDCARD_TYPES or (resource and key in self.subscribed):
+            if key[0] in WILDCARD_TYPES or (resource and key in self.subscribed):
                 self._unsent[key[0]].add(key[1])
         self._wakeup.set()
 
@@ -104,12 +99,8 @@ class Ads:
         for kind in self._types & self._unsent.keys():
             names = sorted(self._unsent.pop(kind))
             for start in range(0, len(names) or 1, BATCH):
-                response = DeltaDiscoveryResponse(type_url=kind, nonce=str(next(self._nonces)))
-                self._unanswered[response.nonce] = kind, (batch := names[start : start + BATCH])
-                for name in batch:
-                    if resource := self.offered.get((kind, name)):
-                        packed = {"type_url": kind, "value": resource.body}
-                        response.resources.add(name=name, version=resource.version, resource=packed)
-                    elif kind in _WILDCARD_TYPES:  # Envoy unsubscribes from the others by itself
-                        response.removed_resources.append(name)
-                yield response
+                nonce, batch = str(next(self._nonces)), names[start : start + BATCH]
+                self._unanswered[nonce] = kind, batch
+                # Only a wildcard type needs removals. Envoy unsubscribes from the others by itself.
+                sent = (name for name in batch if kind in WILDCARD_TYPES or (kind, name) in self.offered)
+                yield delta_response(kind, nonce, ((name, self.offered.get((kind, name))) for name in sent))

@@ -25,7 +25,7 @@ class Delivery:
     """Configures one Envoy process."""
 
     def __init__(self, envoy: Envoy) -> None:
-        self._envoy, self._ads = envoy, envoy.ads
+        self._admin, self._ads = envoy.admin, envoy.ads
         self._unfinished: set[Key] = set()
         self._lingering: dict[Key, float] = {}  # oldest first
 
@@ -85,6 +85,6 @@ class Delivery:
             raise Rejected(f"Envoy rejected it: {min(rejected.values()).strip()}")
 
     async def _are_listeners_open(self) -> bool:
-        found = await self._envoy.statistics("^listener_manager")
+        found = await self._admin.statistics("^listener_manager")
         is_started = bool(found.get("listener_manager.workers_started"))
         return is_started and not found.get("listener_manager.total_listeners_warming")

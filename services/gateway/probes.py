@@ -11,7 +11,6 @@ from typing import Final
 from cilia.runtime.diagnostics.health import PROMETHEUS_MIME, REQUEST_SECONDS, TEXT_MIME, http_response
 from cilia.runtime.diagnostics.metrics import Metrics, Series
 from services.gateway.supervisor import Supervisor
-from services.gateway.traffic import read_traffic
 
 MAX_CLIENTS: Final = 256
 FRESH_SECONDS: Final = 1.0
@@ -46,9 +45,9 @@ class Probes:
             case [b"GET", b"/ready" | b"/live"]:
                 return http_response(HTTPStatus.OK, TEXT_MIME, b"ok\n")
             case [b"GET", b"/metrics"]:
-                if time.monotonic() >= self._expires:
+                if (envoy := self._supervisor.envoy) and time.monotonic() >= self._expires:
                     self._expires = time.monotonic() + FRESH_SECONDS
-                    self._traffic = await read_traffic(self._supervisor.envoy) or self._traffic
+                    self._traffic = await envoy.read_traffic() or self._traffic
                 return http_response(HTTPStatus.OK, PROMETHEUS_MIME, self._metrics.prometheus())
         return http_response(HTTPStatus.NOT_FOUND, TEXT_MIME, b"not found; use GET /ready, /live or /metrics\n")
 

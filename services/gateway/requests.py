@@ -7,11 +7,12 @@ from collections.abc import Callable
 from contextlib import suppress
 from typing import Final
 
-from cilia.envoy.access_log import MAX_LINE
+from cilia.envoy.access_log import FLUSH_MILLISECONDS, MAX_LINE
 from cilia.envoy.gateway_link import Requests
 from cilia.envoy.gateway_log import ALL, SHARE_KEYS, is_server_error
-from services.gateway.envoy import FLUSH_SECONDS, Envoy
+from services.gateway.envoy import Envoy
 
+FLUSH_SECONDS: Final = FLUSH_MILLISECONDS / 1000
 LINES_PER_SECOND: Final = 100
 BURST_LINES: Final = 1000
 WINDOW_SECONDS: Final = 1.0
@@ -61,9 +62,6 @@ async def forward_requests(envoy: Envoy, send: Callable[[Requests], None]) -> No
             weight = sampler.count(len(own), time.monotonic())
             if own:
                 send(Requests(lines=own, weight=min(weight, in_force[is_error])))
-            if sampler.weight != in_force[is_error] and await _set_share(envoy, SHARE_KEYS[is_error], sampler.weight):
+            is_changed = sampler.weight != in_force[is_error]
+            if is_changed and await envoy.admin.set_runtime(SHARE_KEYS[is_error], ALL // sampler.weight):
                 in_force[is_error] = sampler.weight
-
-
-async def _set_share(envoy: Envoy, key: str, weight: int) -> bool:
-    return bool(await envoy.request(f"POST /runtime_modify?{key}={ALL // weight}"))

@@ -1,4 +1,4 @@
-"""Keeps an Envoy running with the latest configuration, and tells what it serves."""
+"""Keeps an Envoy running with the latest configuration, tells what it serves, and drains it."""
 
 import asyncio
 import logging
@@ -39,6 +39,11 @@ STABLE_SECONDS: Final = 30.0
 RETRY_SECONDS: Final = 60.0
 """Interval at which rejected entries are tried again. A port may have been in use, for example."""
 WRITE_RETRY_SECONDS: Final = 1.0
+POLL_SECONDS: Final = 0.25
+QUIET_SECONDS: Final = 1.0
+"""Time without traffic after which a replica without connections exits."""
+IDLE_SECONDS: Final = 5.0
+"""The same if idle HTTP connections remain. Closing one could race with its next request."""
 
 
 @dataclass(slots=True)
@@ -73,7 +78,7 @@ class Supervisor:
             obstacle="Envoy does not respond" if is_frozen else self._find_obstacle(),
             refused=served.refused,
             is_draining=self.is_draining,
-            envoy_version=self.envoy.version if self.envoy else "",
+            envoy_version=self.envoy.admin.version if self.envoy else "",
         )
 
     def _find_obstacle(self) -> str:
@@ -112,6 +117,25 @@ class Supervisor:
                 backoff.reset()
             await backoff.sleep()
 
+    async def drain(self, delay_seconds: float) -> None:
+        """Wait until the clients have left. Envoy still accepts connections, and gets changes."""
+        self.is_draining = True
+        self.link.report()
+        if not self.status().sequence:
+            return
+        await asyncio.sleep(delay_seconds)
+        before, quiet_seconds = None, 0.0
+        while envoy := self.envoy:
+            await envoy.admin.drain()
+            now = await envoy.read_traffic()
+            counts = {name: value for name, value in now.items() if "downstream_" in name}
+            connections = now["listener.downstream_cx_active"]
+            is_busy = not now or now["http.downstream_rq_active"] or connections > now["http.downstream_cx_active"]
+            before, quiet_seconds = counts, 0 if is_busy or counts != before else quiet_seconds + POLL_SECONDS
+            if quiet_seconds >= (IDLE_SECONDS if connections else QUIET_SECONDS):
+                return
+            await asyncio.sleep(POLL_SECONDS)
+
     def _write_denials(self) -> bool:
         """Return False on failure. Envoy then gets no change, which could add a denied backend."""
         try:
@@ -126,8 +150,8 @@ class Supervisor:
         """Apply changes in rounds. Those that arrive during a round are merged into the next."""
         delivery, state, configuration = Delivery(envoy), self._state, self._configuration
         await configuration.restore(delivery)
-        await envoy.read_version()
-        await configuration.adapt(delivery, envoy.version)
+        await envoy.admin.read_version()
+        await configuration.adapt(delivery, envoy.admin.version)
         self._changed |= state.entries.keys() | configuration.keys
         retry_at = time.monotonic() + RETRY_SECONDS
         while True:
@@ -142,7 +166,7 @@ class Supervisor:
             first = islice(configuration.refused().items(), MAX_REFUSED)
             refused = {name: reason[:MAX_REASON_CHARACTERS] for name, reason in first}
             if sequence and not self._served.sequence:
-                log.info("Envoy %s is serving", envoy.version)
+                log.info("Envoy %s is serving", envoy.admin.version)
             self._served, self._failure = Status(number=number, sequence=sequence, refused=refused), ""
             self.link.report()
             await self._wakeup.wait(delivery.prune() or (RETRY_SECONDS if configuration.has_rejections else None))

@@ -10,19 +10,15 @@ from typing import Final
 
 import msgspec
 
-from cilia.envoy.access_log import FLUSH_MILLISECONDS
+from cilia.envoy.xds.startup import command_line
 from cilia.model.http.files import ProxySettings
 from cilia.runtime.errors import Failure
 from services.proxy.library import library_digest
-from services.proxy.resources import bootstrap, overload
+from services.proxy.resources.startup import EXEMPT, bootstrap, overload_manager
 from services.proxy.resources.stream_reports import marker_listener, pipe_name
 
 WORKING_DIRECTORY: Final = Path("/proc/self/cwd")
 CHAIN_DRAIN_SECONDS: Final = 10
-"""Time after which Envoy closes the connections of a changed or removed filter chain."""
-_WATCHDOG: Final = {"miss_timeout": "10s", "megamiss_timeout": "10s"}
-_WATCHDOGS: Final = {"main_thread_watchdog": _WATCHDOG, "worker_watchdog": _WATCHDOG | {"kill_timeout": "30s"}}
-"""Envoy aborts if a worker hangs. The supervisor's checks reach only the main thread."""
 
 
 def xds_socket(slot: int) -> str:
@@ -45,20 +41,11 @@ def envoy_command(settings: ProxySettings, slot: int) -> list[str]:
     if not (program := shutil.which(settings.envoy)):
         raise Failure(f"proxy.envoy = '{settings.envoy}': no such program")
     config = bootstrap(node_id=str(slot), xds_socket=f"@{xds_socket(slot)}")
-    config |= {"admin": {"address": {"pipe": {"path": f"@{admin_socket(slot)}"}}}, "watchdogs": _WATCHDOGS}
+    config["admin"] = {"address": {"pipe": {"path": f"@{admin_socket(slot)}"}}, "ignore_global_conn_limit": True}
     markers = marker_listener(f"@{marker_socket(slot)}", WORKING_DIRECTORY / pipe_name(slot))
-    config["static_resources"]["listeners"] = [markers | overload.EXEMPT]
-    config["admin"]["ignore_global_conn_limit"] = True
-    config["overload_manager"] = overload.overload_manager(settings)
-    return [
-        os.path.abspath(program),
-        *("--concurrency", str(settings.workers), "--disable-hot-restart"),
-        "--reject-unknown-dynamic-fields",  # an ignored field could be a restriction
-        *("--log-level", "error"),  # a warning about a rejected resource can quote a secret
-        *("--drain-strategy", "immediate", "--drain-time-s", str(CHAIN_DRAIN_SECONDS)),
-        *("--file-flush-interval-msec", str(FLUSH_MILLISECONDS)),
-        *("--config-yaml", msgspec.json.encode(config).decode()),
-    ]
+    config["static_resources"]["listeners"] = [markers | EXEMPT]
+    config["overload_manager"] = overload_manager(settings)
+    return command_line(os.path.abspath(program), config, workers=settings.workers, drain_seconds=CHAIN_DRAIN_SECONDS)
 
 
 def fingerprint(settings: ProxySettings) -> str:

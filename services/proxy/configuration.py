@@ -16,14 +16,16 @@ from google.protobuf.json_format import ParseError
 from cilia.abi.enums import MoveState, ProxyRule
 from cilia.abi.structs import Move, MoveKey
 from cilia.envoy.processes import EnvoyRecord
+from cilia.envoy.xds.messages import Message, Resources, pack
 from cilia.envoy.xds.session import LISTENER, ROUTES, Key, Resource
 from cilia.kernel.proxy_link import FAMILIES
 from cilia.model.http.files import Listener, ProxySettings, ProxyState, Secrets
 from services.proxy.command import WORKING_DIRECTORY
 from services.proxy.move_table import base_listener_id, describe_ends, move_key
 from services.proxy.permissions import ALLOW_ALL, DENY_ALL, Permissions
-from services.proxy.resources import Message, Resources, pack, resources_for, shared_resources
-from services.proxy.resources.moved_routes import with_moved
+from services.proxy.resources.clusters import shared_resources
+from services.proxy.resources.listeners import resources_for
+from services.proxy.resources.routes import with_moved
 from services.proxy.resources.stream_reports import Stream
 
 FIRST_PORT: Final = 30_000

@@ -11,15 +11,15 @@ from contextlib import suppress
 from typing import Final
 
 from cilia.abi.structs import Move, MoveKey
+from cilia.envoy.admin import Admin, connect_unix
 from cilia.envoy.xds.server import AdsServer
 from cilia.model.http.files import ProxyState
 from cilia.runtime.net.netns import inside
 from services.proxy.command import admin_socket, marker_socket, xds_socket
 from services.proxy.configuration import Configuration
 from services.proxy.process import EnvoyProcess, listens_on
-from services.proxy.resources.overload import RESET_STREAMS
-from services.proxy.revocation import revoke_streams
-from services.proxy.streams import OpenStreams
+from services.proxy.resources.startup import RESET_STREAMS
+from services.proxy.streams import OpenStreams, revoke_streams
 
 ADMIN_SECONDS: Final = 1.0
 REVOCATION_SECONDS: Final = 10.0
@@ -32,7 +32,6 @@ DRAIN_CHECKS: Final = 3600
 IDLE_CHECKS: Final = 3
 """Checks without a connection that end a drain. Handshakes in progress need that time."""
 _ALLOCATED: Final = re.compile(rb'"allocated": *"(\d+)"')
-_VERSION: Final = re.compile(rb'"version": *"\w*/([\w.-]+)/')
 
 
 class EnvoyInstance:
@@ -49,7 +48,7 @@ class EnvoyInstance:
         self.process = process
         self.record = process.record
         self.configuration = Configuration(process.slot, process.record)
-        self.version = ""
+        self.admin = Admin(lambda: self._connect(admin_socket(process.slot)), ADMIN_SECONDS)
         self.misses = self.heap_bytes = 0
         self.failure = self.problem = ""
         self.is_settled = False
@@ -59,14 +58,15 @@ class EnvoyInstance:
         self.streams = OpenStreams(
             process.stream_pipe,
             workers=self.record.workers,
-            ask=self._admin_request,
+            admin=self.admin,
             connect=lambda: self._connect(marker_socket(process.slot)),
         )
         self._start_checks = self._drain_checks = self._idle_checks = 0
 
     async def open(self) -> None:
         """Serve ADS, and watch for the end of the process."""
-        listening = self._new_socket()
+        with inside(self._netns):
+            listening = socket.socket(socket.AF_UNIX, socket.SOCK_STREAM | socket.SOCK_NONBLOCK)
         listening.bind("\0" + xds_socket(self.process.slot))
         await self._ads.start(listening)
         asyncio.get_running_loop().add_reader(self.process.pidfd, self._changed)
@@ -119,12 +119,12 @@ class EnvoyInstance:
 
     async def check(self, *, is_draining: bool) -> None:
         """Kill Envoy if it is frozen, fails to start, or is drained. Call about once a second."""
-        # After /healthcheck/fail, Envoy ends each HTTP connection gracefully with a response.
-        response = await self._admin_request("POST /healthcheck/fail" if is_draining else "GET /memory")
-        self.heap_bytes = int(found[1]) if (found := _ALLOCATED.search(response)) else 0
-        self.misses = 0 if response else self.misses + 1
-        if response and not self.version:
-            await self.read_version()
+        memory = b"" if is_draining else await self.admin.request("GET /memory")
+        responds = await self.admin.drain() if is_draining else bool(memory)
+        self.heap_bytes = int(found[1]) if (found := _ALLOCATED.search(memory)) else 0
+        self.misses = 0 if responds else self.misses + 1
+        if responds and not self.admin.version:
+            await self.admin.read_version()
         if not self.record.turn:
             self._start_checks += 1
             if self._start_checks >= MAX_START_CHECKS:
@@ -139,13 +139,7 @@ class EnvoyInstance:
 
     async def count_reset_streams(self) -> int:
         """Return how many HTTP/2 streams Envoy has reset to free memory."""
-        found = re.search(rb"count: (\d+)", await self._admin_request(f"GET /stats?filter={RESET_STREAMS}"))
-        return int(found[1]) if found else 0
-
-    async def read_version(self) -> None:
-        """Ask Envoy for its version."""
-        if response := await self._admin_request("GET /server_info"):
-            self.version = found[1].decode() if (found := _VERSION.search(response)) else "unknown"
+        return (await self.admin.statistics(RESET_STREAMS)).get(RESET_STREAMS, 0)
 
     def _on_message(self) -> None:
         self.misses = 0
@@ -158,25 +152,6 @@ class EnvoyInstance:
         except OSError:
             return True
 
-    async def _admin_request(self, request: str) -> bytes:
-        """Return the admin interface's raw response, or nothing."""
-        loop, response = asyncio.get_running_loop(), b""
-        with suppress(OSError), self._connect(admin_socket(self.process.slot)) as client:
-            client.send(f"{request} HTTP/1.1\r\nHost: admin\r\nConnection: close\r\nContent-Length: 0\r\n\r\n".encode())
-            async with asyncio.timeout(ADMIN_SECONDS):
-                while data := await loop.sock_recv(client, 65536):
-                    response += data
-        return response
-
     def _connect(self, name: str) -> socket.socket:
-        client = self._new_socket()
-        try:
-            client.connect("\0" + name)
-        except OSError:
-            client.close()
-            raise
-        return client
-
-    def _new_socket(self) -> socket.socket:
         with inside(self._netns):
-            return socket.socket(socket.AF_UNIX, socket.SOCK_STREAM | socket.SOCK_NONBLOCK)
+            return connect_unix("\0" + name)

@@ -19,8 +19,8 @@ from cilia.model.http.files import ProxySettings, ProxyState, ProxyUsage
 from cilia.runtime.diagnostics.recent import RECENT_SECONDS
 from services.proxy.instance import EnvoyInstance
 from services.proxy.move_table import pack_address
+from services.proxy.process import ends_of, listener_of
 from services.proxy.quotas import PRESSURE_FRACTION, PRESSURE_HEAP, SHEDDING_HEAP, STREAM_RESET_HEAP, find_over_quota
-from services.proxy.revocation import ends_of, listener_of
 
 SAMPLE_SIZE: Final = 2048
 """Descriptors that one check inspects at most. Large users show in a sample."""

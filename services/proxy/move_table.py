@@ -58,7 +58,7 @@ class MoveTable:
         self._is_stale = False
 
     def open(self, pins: Path) -> None:
-        """Open the maps unless they are open. An agent of an earlier release has none."""
+        """Open the maps unless they are open. After a boot, the agent may not have pinned them."""
         paths = pins / maps.PROXY_MOVES.name, pins / maps.MOVE_EVENTS.name
         if not all(map(Path.exists, paths)) or (ids := [open_map_info(each).id for each in paths]) == self._ids:
             return

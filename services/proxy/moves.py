@@ -28,8 +28,8 @@ from services.proxy.fleet import EnvoyFleet
 from services.proxy.instance import REVOCATION_SECONDS
 from services.proxy.move_table import MoveTable, move_key
 from services.proxy.permissions import ALLOW_ALL, Permissions
+from services.proxy.process import ends_of, listener_of
 from services.proxy.resources.stream_reports import Stream
-from services.proxy.revocation import ends_of, listener_of
 
 log = logging.getLogger(__name__)
 

@@ -15,7 +15,7 @@ from typing import Final, Self
 
 import msgspec
 
-from cilia.envoy.processes import EnvoyRecord, read_birth, read_record, record_path
+from cilia.envoy.processes import EnvoyRecord, describe_exit, read_birth, read_record, record_path
 from cilia.kernel.datapath.system_calls import copy_socket
 from cilia.runtime.files.disk import replace_file
 from cilia.runtime.net.readiness import readable
@@ -102,10 +102,7 @@ class EnvoyProcess:
         self.pidfd = -1
         with suppress(OSError):
             self._path.unlink()
-        if not self._child:
-            return "ended"
-        code = self._child.wait()
-        return f"exited with code {code}" if code >= 0 else f"was ended by signal {-code}"
+        return describe_exit(self._child.wait()) if self._child else "ended"
 
     @property
     def max_descriptors(self) -> int:
@@ -158,3 +155,17 @@ def listens_on(opened: socket.socket) -> set[tuple[int, int]]:
     address, port, *_ = opened.getsockname()
     is_dual = address == "::" and not opened.getsockopt(socket.IPPROTO_IPV6, socket.IPV6_V6ONLY)
     return {(port, opened.family), (port, socket.AF_INET if is_dual else opened.family)}
+
+
+def listener_of(opened: socket.socket) -> int | None:
+    """Return the mark that a connection inherited from its listener (services.proxy.steering)."""
+    if opened.getsockopt(socket.SOL_SOCKET, socket.SO_ACCEPTCONN):
+        return None
+    return opened.getsockopt(socket.SOL_SOCKET, socket.SO_MARK) & 0xFFFF_FFFF
+
+
+def ends_of(opened: socket.socket) -> tuple[AddressPort, ...]:
+    """Return the local and the remote end of a connection."""
+    with suppress(OSError):  # it is not connected
+        return tuple((ip_address(each[0]), each[1]) for each in (opened.getsockname(), opened.getpeername()))
+    return ()

@@ -101,7 +101,7 @@ class Steering:
         for opened in envoy.tcp_sockets() if missing else ():
             for port, family in listens_on(opened) & missing.keys():
                 key = missing.pop((port, family))
-                # Connections inherit the mark, so services.proxy.revocation knows their listener.
+                # Connections inherit the mark, so services.proxy.process knows their listener.
                 opened.setsockopt(socket.SOL_SOCKET, socket.SO_MARK, struct.pack("=I", key[0]))
                 self._sockets.update_bytes(_KEY.pack(*key), struct.pack("=Q", opened.fileno()))
                 self._ports[key] = port

@@ -25,8 +25,7 @@ from services.proxy.fleet import EnvoyFleet
 from services.proxy.limiter import Limiter
 from services.proxy.move_table import base_listener_id
 from services.proxy.moves import ConnectionMoves
-from services.proxy.process import EnvoyProcess
-from services.proxy.revocation import listener_of
+from services.proxy.process import EnvoyProcess, listener_of
 from services.proxy.steering import Steering
 
 log = logging.getLogger(__name__)
@@ -93,8 +92,8 @@ class Supervisor:
         with suppress(TimeoutError):
             async with asyncio.timeout(SYNC_SECONDS):
                 await self._progress.wait_until(lambda: self._is_synced)
-                if (new := self._fleet.serving) and not new.version:
-                    await new.read_version()
+                if (new := self._fleet.serving) and not new.admin.version:
+                    await new.admin.read_version()
         serving = self._fleet.serving
         serves = serving and serving.misses <= 1 and not self._link_problem
         retiring = self._file.state.retiring if self._file.state else ()
@@ -102,7 +101,7 @@ class Supervisor:
             generation=self._enforced.generation if self._enforced and serves else 0,
             problems=self._problems() or (() if self._is_synced else ("Envoy has not applied the rules yet",)),
             closed=frozenset(serving.configuration.closed if serving else ()),
-            envoy_version=serving.version if serving else "",
+            envoy_version=serving.admin.version if serving else "",
             updates=self._fleet.updates,
             discarded_flows=self.pipe.discarded_lines,
             idle=self._retirement.find_idle(

@@ -12,7 +12,8 @@ ENDPOINTS: Final = "type.googleapis.com/envoy.config.endpoint.v3.ClusterLoadAssi
 LISTENER: Final = "type.googleapis.com/envoy.config.listener.v3.Listener"
 ROUTES: Final = "type.googleapis.com/envoy.config.route.v3.RouteConfiguration"
 SECRET: Final = "type.googleapis.com/envoy.extensions.transport_sockets.tls.v3.Secret"
-_WILDCARD_TYPES: Final = (CLUSTER, LISTENER)
+WILDCARD_TYPES: Final = (CLUSTER, LISTENER)
+"""Envoy subscribes to all resources of these types, and to the others by name."""
 _STAGES: Final = ((SECRET, ENDPOINTS, CLUSTER), (LISTENER, ROUTES))
 """A stage waits for the previous one, so that no route names a cluster that is not ready."""
 
@@ -54,7 +55,7 @@ class Session:
     @property
     def is_settled(self) -> bool:
         """Return True if Envoy has answered everything. Valid directly after :meth:`plan`."""
-        return not self._pending and self._answered_types.issuperset(_WILDCARD_TYPES)
+        return not self._pending and self._answered_types.issuperset(WILDCARD_TYPES)
 
     def subscribe(self, type_url: str, added: Iterable[str], removed: Iterable[str], held: Mapping[str, str]) -> None:
         """Record a change of subscriptions. ``held`` are the versions from an earlier stream."""
@@ -79,7 +80,7 @@ class Session:
         for stage in _STAGES:
             updates = [self._update(key, desired[key]) for kind in stage for key in changed if key[0] == kind]
             # Envoy does not finish its start until it has an answer of each wildcard type.
-            unanswered = self._types.intersection(stage, _WILDCARD_TYPES) - self._answered_types
+            unanswered = self._types.intersection(stage, WILDCARD_TYPES) - self._answered_types
             updates += [self._update((kind, ""), None) for kind in unanswered]
             if any(update.key[0] in stage for update in self._pending.values()):
                 return updates
@@ -90,7 +91,7 @@ class Session:
         return []
 
     def _wants(self, key: Key) -> bool:
-        return key[0] in self._types if key[0] in _WILDCARD_TYPES else key in self._subscribed
+        return key[0] in self._types if key[0] in WILDCARD_TYPES else key in self._subscribed
 
     def _update(self, key: Key, resource: Resource | None) -> Update:
         self._nonce += 1

@@ -1,9 +1,12 @@
-"""Builds the parts of the bootstrap configuration that every supervised Envoy has."""
+"""Builds the command line, and the parts of the bootstrap configuration, that every Envoy has."""
 
 from collections.abc import Sequence
 from pathlib import Path
 from typing import Final
 
+import msgspec
+
+from cilia.envoy.access_log import FLUSH_MILLISECONDS
 from cilia.envoy.xds.messages import FROM_SUPERVISOR, NO_TIMEOUT, Message, typed
 
 HEAP: Final = "envoy.resource_monitors.fixed_heap"
@@ -17,6 +20,27 @@ _RUNTIME: Final = {
     # Otherwise Envoy rewrites %PER_REQUEST_STATE(a)% in header values, even if escaped.
     "envoy.reloadable_features.remove_legacy_route_formatter": True,
 }
+_WATCHDOG: Final = {"miss_timeout": "10s", "megamiss_timeout": "10s"}
+_WATCHDOGS: Final = {"main_thread_watchdog": _WATCHDOG, "worker_watchdog": _WATCHDOG | {"kill_timeout": "30s"}}
+"""Envoy aborts if a worker hangs. The supervisor's checks reach only the main thread."""
+
+
+def command_line(program: str, bootstrap: Message, *, workers: int, drain_seconds: int) -> list[str]:
+    """Return the command that starts Envoy.
+
+    Args:
+        drain_seconds: Time after which Envoy closes the connections of a changed or removed filter
+            chain.
+    """
+    return [
+        program,
+        *("--concurrency", str(workers), "--disable-hot-restart"),
+        "--reject-unknown-dynamic-fields",  # an ignored field could be a restriction
+        *("--log-level", "error"),  # a warning about a rejected resource can quote a secret
+        *("--drain-strategy", "immediate", "--drain-time-s", str(drain_seconds)),
+        *("--file-flush-interval-msec", str(FLUSH_MILLISECONDS)),
+        *("--config-yaml", msgspec.json.encode(bootstrap | {"watchdogs": _WATCHDOGS}).decode()),
+    ]
 
 
 def base_bootstrap(node_id: str, xds_socket: str | Path, statistics: Sequence[Message]) -> Message:

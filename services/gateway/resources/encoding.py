@@ -9,8 +9,7 @@ from typing import Any, Final
 
 from google.protobuf import json_format
 
-from cilia.envoy.xds.messages import Message
-from cilia.envoy.xds.schema import POOL, message_class
+from cilia.envoy.xds.messages import POOL, Message, message_class
 
 EXTENSION: Final = "type.googleapis.com/envoy.config.core.v3.TypedExtensionConfig"
 

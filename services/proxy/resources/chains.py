@@ -4,9 +4,11 @@ from typing import Final
 
 from cilia.contracts.layer7 import Layer7Rule, TlsContext, Unmatched
 from cilia.envoy.access_log import FAILURE_HEADER, Action, http_log_fields, route_name, tls_log_fields
-from cilia.envoy.xds.messages import CLUSTER, FROM_SUPERVISOR, NO_TIMEOUT, Message, digest, extension
+from cilia.envoy.xds.messages import FROM_SUPERVISOR, NO_TIMEOUT, Message, digest, extension
+from cilia.envoy.xds.session import CLUSTER
 from cilia.model.http.precedence import refuses_clear_text, untrusted_headers
-from services.proxy.resources import clusters, header_actions, moved_routes, paths, protocols, tls
+from services.proxy.resources import clusters, header_actions, paths, protocols, tls
+from services.proxy.resources.routes import SET_ENDS_HEADER
 from services.proxy.resources.stream_reports import with_reports
 from services.proxy.resources.translation import Translation
 
@@ -126,7 +128,7 @@ def http_chain(translation: Translation, terminating: TlsContext | None, *, chec
     log = http_log_fields(listener, translation.log, translation.directory, is_tls=bool(terminating))
     removal = extension(
         "http.early_header_mutation.header_mutation.v3.HeaderMutation",
-        mutations=[*({"remove": each} for each in untrusted_headers(listener.policy)), moved_routes.SET_HEADER],
+        mutations=[*({"remove": each} for each in untrusted_headers(listener.policy)), SET_ENDS_HEADER],
     )
     manager = extension(
         "filters.network.http_connection_manager.v3.HttpConnectionManager",

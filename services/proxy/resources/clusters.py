@@ -3,7 +3,8 @@
 import socket
 from typing import Final
 
-from cilia.envoy.xds.messages import Message, typed
+from cilia.envoy.xds.messages import Message, Resources, typed
+from cilia.envoy.xds.session import CLUSTER
 from services.proxy.resources import protocols
 
 PLAIN_HTTP: Final = "http"
@@ -14,6 +15,12 @@ _IP_BIND_ADDRESS_NO_PORT: Final = 24
 """Defers the choice of a port to connect(2), which can reuse a port for another server."""
 _OPTIONS: Final = "upstreams.http.v3.HttpProtocolOptions"
 _NO_LIMITS: Final = dict.fromkeys(("max_connections", "max_pending_requests", "max_requests"), (1 << 32) - 1)
+
+
+def shared_resources() -> Resources:
+    """Return the resources that every listener needs."""
+    closed = {"name": CLOSED, "type": "STATIC"}
+    return {CLUSTER: {PLAIN_HTTP: http_cluster(PLAIN_HTTP), CLOSED: closed}}
 
 
 def http_cluster(name: str, transport: Message | None = None) -> Message:

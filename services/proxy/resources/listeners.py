@@ -6,7 +6,8 @@ from pathlib import Path
 from typing import Final
 
 from cilia.contracts.layer7 import Layer7Rule
-from cilia.envoy.xds.messages import LISTENER, NO_TIMEOUT, ROUTES, Message, Resources, extension
+from cilia.envoy.xds.messages import NO_TIMEOUT, Message, Resources, extension
+from cilia.envoy.xds.session import LISTENER, ROUTES
 from cilia.model.http.credentials import BadSecret
 from cilia.model.http.files import TO_POD_MARK, Listener, ProxySettings, Secrets
 from cilia.model.http.precedence import connection_order, protected_forms

@@ -3,12 +3,13 @@ the next request.
 """
 
 import re
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from typing import Final
 
 from cilia.contracts.layer7 import HeaderMatch, HeaderMismatch, HttpRule, Layer7Rule, TlsContext, Unmatched
 from cilia.envoy.access_log import Action, route_name
-from cilia.envoy.xds.messages import CLUSTER, NO_TIMEOUT, Message, digest
+from cilia.envoy.xds.messages import NO_TIMEOUT, Message, digest
+from cilia.envoy.xds.session import CLUSTER
 from cilia.model.http.credentials import BadSecret, header_value, originating_credentials, terminating_credentials
 from cilia.model.http.limits import rule_problem
 from cilia.model.http.precedence import (
@@ -19,7 +20,7 @@ from cilia.model.http.precedence import (
     originations,
     request_order,
 )
-from services.proxy.resources import clusters, header_actions, moved_routes, paths, protocols, tls
+from services.proxy.resources import clusters, header_actions, paths, protocols, tls
 from services.proxy.resources.stream_reports import route_metadata
 from services.proxy.resources.translation import Translation
 
@@ -29,6 +30,13 @@ _TUNNEL: Final[Message] = {"connect_matcher": {}}
 _DENIAL: Final[Message] = {
     "name": route_name(Action.DENY),
     "direct_response": {"status": 403, "body": {"inline_string": "Access denied\r\n"}},
+}
+_ENDS_HEADER: Final = "x-cilia-proxy-ends"
+SET_ENDS_HEADER: Final = {
+    "append": {
+        "header": {"key": _ENDS_HEADER, "value": "%DOWNSTREAM_DIRECT_REMOTE_ADDRESS%-%DOWNSTREAM_LOCAL_ADDRESS%"},
+        "append_action": "OVERWRITE_IF_EXISTS_OR_ADD",
+    }
 }
 
 _Header = tuple[HeaderMatch, str]
@@ -58,8 +66,23 @@ def route_configuration(translation: Translation) -> Message:
     return {
         "name": translation.name("routes"),
         "virtual_hosts": [host],
-        "request_headers_to_remove": [moved_routes.HEADER],
+        "request_headers_to_remove": [_ENDS_HEADER],
     }
+
+
+def with_moved(routes: Message, others: Iterable[tuple[Message, Iterable[tuple[str, str]]]]) -> Message:
+    """Add other route configurations to ``routes``, each for some pairs of client and server.
+
+    Each request has a temporary header with the two ends of its connection. Envoy looks that header
+    up among the domains of the virtual hosts, which is one hash lookup however many connections
+    moved.
+    """
+    hosts = [
+        other["virtual_hosts"][0] | {"name": other["name"], "domains": sorted(map("-".join, connections))}
+        for other, connections in others
+    ]
+    hosts.sort(key=lambda each: each["name"])
+    return routes | {"vhost_header": _ENDS_HEADER, "virtual_hosts": [*routes["virtual_hosts"], *hosts]}
 
 
 def _catch_all_routes(scope: Message, action: Message) -> list[Message]:

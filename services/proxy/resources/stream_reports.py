@@ -52,8 +52,8 @@ class Stream(NamedTuple):
     path: str
     headers: str
     """The headers that the route required; see :func:`route_metadata`."""
-    upgrade: str = ""
-    """The protocol that the client offered. Filter chains of earlier releases do not report it."""
+    upgrade: str
+    """The protocol that the client offered."""
 
     @property
     def listener(self) -> int:
@@ -82,7 +82,7 @@ class Stream(NamedTuple):
 def parse_stream(line: bytes) -> Stream | None:
     """Decode a line without its LF, or return None if it is not about a stream."""
     fields = line.decode(errors="replace").split("\r")
-    return Stream(*fields) if len(_FORMAT) - len(fields) in (0, 1) else None
+    return Stream(*fields) if len(fields) == len(_FORMAT) else None
 
 
 def pipe_name(slot: int) -> str:

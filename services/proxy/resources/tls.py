@@ -8,7 +8,8 @@ from datetime import UTC, datetime
 from typing import Final
 
 from cilia.contracts.layer7 import TlsContext
-from cilia.envoy.xds.messages import FROM_SUPERVISOR, SECRET, Message, digest, extension
+from cilia.envoy.xds.messages import FROM_SUPERVISOR, Message, digest, extension
+from cilia.envoy.xds.session import SECRET
 from cilia.model.dns.patterns import EVERY_NAME, SUBDOMAINS
 from cilia.model.http.credentials import Credentials, originating_credentials, terminating_credentials
 from services.proxy.resources.translation import Translation

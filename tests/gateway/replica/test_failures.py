@@ -9,7 +9,7 @@ import pytest
 
 from cilia.contracts.gateways import PROBE_PORT
 from laboratory.wait import wait_until, wait_while
-from services.gateway.traffic import IDLE_SECONDS
+from services.gateway.supervisor import IDLE_SECONDS
 from tests.gateway.replica.clients import get, is_ready, load, status_of
 from tests.gateway.replica.parts import WEB, route
 

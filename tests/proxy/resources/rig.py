@@ -18,7 +18,9 @@ from cilia.runtime.net.netns import inside, new_netns
 from laboratory.kubernetes.binaries import CACHE
 from laboratory.wait import block_until
 from services.proxy.library import LIBRARY, TESTED_SERIES
-from services.proxy.resources import bootstrap, resources_for, shared_resources
+from services.proxy.resources.clusters import shared_resources
+from services.proxy.resources.listeners import resources_for
+from services.proxy.resources.startup import bootstrap
 from tests.proxy.resources.xds import TYPES, Xds
 
 CLIENT = {4: "10.0.1.2", 6: "fd00:1::2"}

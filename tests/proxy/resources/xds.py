@@ -8,8 +8,8 @@ from contextlib import suppress
 
 import grpc
 
-from cilia.envoy.xds.schema import DeltaDiscoveryRequest, DeltaDiscoveryResponse
-from services.proxy.resources import CLUSTER, LISTENER, ROUTES, SECRET, pack
+from cilia.envoy.xds.messages import DeltaDiscoveryRequest, DeltaDiscoveryResponse, pack
+from cilia.envoy.xds.session import CLUSTER, LISTENER, ROUTES, SECRET
 
 TYPES = (SECRET, CLUSTER, LISTENER, ROUTES)
 

@@ -32,7 +32,7 @@ def maps_object(tmp_path_factory):
 
 @pytest.fixture
 def agent_maps(node, maps_object):
-    """Pin the maps that an agent of an earlier release lacks."""
+    """Pin the maps for limits and moves, as the agent does."""
     with closing(load(maps_object, LoadOptions(pin_directory=node.pins))) as loaded:
         node.wake = lambda: loaded.program("wake").test_run(bytes(64))
         yield

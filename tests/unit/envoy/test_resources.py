@@ -3,8 +3,9 @@
 from pathlib import Path
 
 from cilia.contracts.layer7 import HttpRule, Layer7, Layer7Rule, Unmatched
+from cilia.envoy.xds.session import LISTENER, ROUTES
 from cilia.model.http.files import Listener, ProxySettings
-from services.proxy.resources import LISTENER, ROUTES, resources_for
+from services.proxy.resources.listeners import resources_for
 
 SETTINGS = ProxySettings(envoy="envoy", workers=2, versions=(4, 6), pin_directory="", ingress_block=1, mtu_bytes=1500)
 
