@@ -50,6 +50,8 @@ def test_all_ips_of_dns_answer_over_tcp_are_reachable(site):
 
 
 def test_first_fqdn_policy_keeps_existing_connections_and_lookups(site, cluster):
+    if all(pair.rules == "none" for pair in site.to_world):
+        pytest.skip("DIFFERENTIAL_PAIRS leaves out egress-world")
     pairs = [replace(pair, client=cluster.pod("node1", pair.name, "early", {"app": "early"})) for pair in site.to_world]
     held = {}
 
