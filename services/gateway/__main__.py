@@ -17,8 +17,7 @@ from cilia.runtime.concurrency.notify import finishes_within
 from cilia.runtime.errors import Failure
 from cilia.runtime.process.lifecycle import run_service, stop_on_signals, supervise
 from services.gateway.config import Config
-from services.gateway.envoy import envoy_command
-from services.gateway.limits import find_limits
+from services.gateway.envoy import envoy_command, find_limits
 from services.gateway.probes import Probes
 from services.gateway.supervisor import Supervisor
 

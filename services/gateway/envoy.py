@@ -1,4 +1,4 @@
-"""Runs one Envoy process, and watches it through its admin interface.
+"""Runs one Envoy process within its limits, and watches it through its admin interface.
 
 The sockets for xDS and the admin interface are files in the private directory, which is Envoy's
 working directory.
@@ -6,7 +6,9 @@ working directory.
 
 import asyncio
 import ctypes
+import math
 import os
+import resource
 import signal
 import socket
 from collections import Counter
@@ -15,14 +17,14 @@ from contextlib import AsyncExitStack, asynccontextmanager, suppress
 from functools import partial
 from pathlib import Path
 from subprocess import DEVNULL, PIPE, Popen
-from typing import Final
+from typing import Final, NamedTuple
 
 from cilia.envoy.admin import Admin, connect_unix
 from cilia.envoy.processes import describe_exit
 from cilia.envoy.xds.startup import command_line
 from cilia.runtime.concurrency.notify import finishes_within
 from services.gateway.ads import Ads
-from services.gateway.limits import Limits
+from services.gateway.config import Config
 from services.gateway.resources.startup import STAT_PREFIX, bootstrap
 
 ADMIN_SOCKET: Final = "admin.sock"
@@ -39,6 +41,39 @@ the same time, but their workers go on serving.
 """
 CHAIN_DRAIN_SECONDS: Final = 60
 _PR_SET_PDEATHSIG: Final = 1
+CGROUP: Final = Path("/sys/fs/cgroup")
+"""In a container, this is its own cgroup. On a host it is the root, which has no limits."""
+DEFAULT_WORKERS: Final = 4
+DEFAULT_MEMORY_MIB: Final = 1024
+MIN_MEMORY_MIB: Final = 64
+HEAP_SHARE: Final = 0.6
+"""The rest is for Envoy's code, socket buffers and the supervisor."""
+CONNECTIONS_PER_MIB: Final = 48
+
+
+class Limits(NamedTuple):
+    """What Envoy may use."""
+
+    workers: int
+    memory_mib: int
+    connections: int
+
+
+def find_limits(config: Config, cgroup: Path = CGROUP) -> Limits:
+    """Return the limits. A client needs two descriptors, and a third remains for idle backends."""
+    quota, memory = _read_numbers(cgroup / "cpu.max"), _read_numbers(cgroup / "memory.max")
+    workers = min(len(os.sched_getaffinity(0)), math.ceil(quota[0] / quota[1]) if quota else DEFAULT_WORKERS)
+    heap = max(int(memory[0] * HEAP_SHARE) >> 20, MIN_MEMORY_MIB) if memory else DEFAULT_MEMORY_MIB
+    heap = config.max_memory_mib or heap
+    _, max_files = resource.getrlimit(resource.RLIMIT_NOFILE)
+    return Limits(config.workers or workers, heap, min(heap * CONNECTIONS_PER_MIB, max_files // 3))
+
+
+def _read_numbers(path: Path) -> list[int]:
+    try:
+        return [int(word) for word in path.read_text().split()]
+    except (OSError, ValueError):  # "max"
+        return []
 
 
 class EnvoyFailed(Exception):

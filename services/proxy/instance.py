@@ -15,10 +15,9 @@ from cilia.envoy.admin import Admin, connect_unix
 from cilia.envoy.xds.server import AdsServer
 from cilia.model.http.files import ProxyState
 from cilia.runtime.net.netns import inside
-from services.proxy.command import admin_socket, marker_socket, xds_socket
+from services.proxy.command import RESET_STREAMS, admin_socket, marker_socket, xds_socket
 from services.proxy.configuration import Configuration
 from services.proxy.process import EnvoyProcess, listens_on
-from services.proxy.resources.startup import RESET_STREAMS
 from services.proxy.streams import OpenStreams, revoke_streams
 
 ADMIN_SECONDS: Final = 1.0

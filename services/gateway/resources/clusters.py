@@ -13,9 +13,8 @@ from cilia.contracts.gateway_routes import BackendProtocol, GatewayRoute, Upstre
 from cilia.envoy.xds.messages import FROM_SUPERVISOR, Message, digest, typed
 from cilia.envoy.xds.session import CLUSTER, ENDPOINTS, Key
 from services.gateway.resources import limits
-from services.gateway.resources.encoding import encode, encode_json
+from services.gateway.resources.encoding import Output, encode, encode_json
 from services.gateway.resources.environment import Endpoint, Environment, ServicePort
-from services.gateway.resources.output import Output
 from services.gateway.resources.retries import DEFAULT_POLICY
 from services.gateway.resources.tls import originate
 

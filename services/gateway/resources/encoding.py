@@ -1,15 +1,18 @@
-"""Serialises Envoy's messages in pieces.
+"""Serialises Envoy's messages in pieces, and holds the finished resources.
 
 Protobuf merges concatenated messages. So a route, a host or a filter chain is serialised once, and
 the resource that contains it is joined from bytes.
 """
 
+from collections.abc import Hashable, Mapping
 from functools import cache
+from hashlib import sha256
 from typing import Any, Final
 
 from google.protobuf import json_format
 
 from cilia.envoy.xds.messages import POOL, Message, message_class
+from cilia.envoy.xds.session import Key, Resource
 
 EXTENSION: Final = "type.googleapis.com/envoy.config.core.v3.TypedExtensionConfig"
 
@@ -42,3 +45,30 @@ def _tag(kind: str, field: str) -> bytes:
 
 def _varint(number: int) -> bytes:
     return bytes([number]) if number < 0x80 else bytes([number & 0x7F | 0x80]) + _varint(number >> 7)
+
+
+class Output:
+    """Serialised resources. Each has one owner, such as a port or an upstream."""
+
+    def __init__(self) -> None:
+        self.resources: dict[Key, Resource] = {}
+        self._owned: dict[Hashable, tuple[Key, ...]] = {}
+        self._changed: set[Key] = set()
+
+    def replace(self, owner: Hashable, bodies: Mapping[Key, bytes]) -> None:
+        """Make ``bodies`` the only resources of an owner."""
+        for key in self._owned.pop(owner, ()):
+            if key not in bodies:
+                del self.resources[key]
+                self._changed.add(key)
+        for key, body in bodies.items():
+            if key not in self.resources or self.resources[key].body != body:
+                self.resources[key] = Resource(body, sha256(body).hexdigest()[:24])
+                self._changed.add(key)
+        if bodies:
+            self._owned[owner] = tuple(bodies)
+
+    def take_changes(self) -> set[Key]:
+        """Return the keys that were changed or removed since the last call."""
+        changed, self._changed = self._changed, set()
+        return changed

@@ -15,8 +15,7 @@ from aiohttp import web
 from laboratory.programs.envoy import envoy_path
 from laboratory.programs.servers import free_port
 from services.gateway.delivery import Delivery
-from services.gateway.envoy import envoy_command, run_envoy
-from services.gateway.limits import Limits
+from services.gateway.envoy import Limits, envoy_command, run_envoy
 from services.gateway.resources.environment import Environment
 from services.gateway.resources.translator import Translator
 from tests.gateway.envoy.parts import listener

@@ -7,7 +7,7 @@ from contextlib import suppress
 import pytest
 
 from laboratory.wait import wait_until
-from services.gateway.limits import Limits
+from services.gateway.envoy import Limits
 from services.gateway.resources import startup
 from services.gateway.resources.environment import UPGRADES
 from tests.gateway.envoy import harness

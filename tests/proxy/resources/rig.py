@@ -17,10 +17,10 @@ from cilia.model.http.files import ACCESS_LOG, Listener, ProxySettings
 from cilia.runtime.net.netns import inside, new_netns
 from laboratory.kubernetes.binaries import CACHE
 from laboratory.wait import block_until
+from services.proxy.command import bootstrap
 from services.proxy.library import LIBRARY, TESTED_SERIES
 from services.proxy.resources.clusters import shared_resources
 from services.proxy.resources.listeners import resources_for
-from services.proxy.resources.startup import bootstrap
 from tests.proxy.resources.xds import TYPES, Xds
 
 CLIENT = {4: "10.0.1.2", 6: "fd00:1::2"}
@@ -54,7 +54,8 @@ class Rig(ExitStack):
         self.run(self.proxy, "sysctl", "net.ipv4.ip_local_port_range=40000 59999", "net.ipv4.tcp_tw_reuse=1")
         self.xds = Xds(self.directory / "xds")
         self.callback(self.xds.stop)
-        config = bootstrap(node_id="test", xds_socket=self.directory / "xds", admin_socket=self.directory / "admin")
+        config = bootstrap(node_id="test", xds_socket=self.directory / "xds")
+        config["admin"] = {"address": {"pipe": {"path": str(self.directory / "admin")}}}
         (self.directory / "envoy.json").write_text(json.dumps(config))
         self.add(1, allow())
         self._start_envoy()

@@ -8,7 +8,7 @@ import pytest
 
 from cilia.envoy.gateway_link import Status, Update, read_frame
 from services.gateway.config import Config
-from services.gateway.limits import find_limits
+from services.gateway.envoy import find_limits
 from services.gateway.requests import BURST_LINES, LINES_PER_SECOND, Sampler
 from services.gateway.state import JOURNAL, MIN_GROWTH_BYTES, State
 
