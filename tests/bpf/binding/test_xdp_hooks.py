@@ -91,7 +91,6 @@ def test_xdp_falls_back_to_tc_while_uplink_lacks_native_support(config: Config) 
 
 
 def test_single_buffer_xdp_program_is_replaced_in_its_link_and_back(config: Config, loaded: LoadedObject) -> None:
-    """Earlier releases attach a single-buffer program."""
     pin, old = Path(config.pin_directory, XDP_LINKS, f"link_balance_xdp_{UPLINK}"), loaded.program("shorten")
     pin.parent.mkdir()
     with ensure_attached(pin, old, AttachType.XDP, UPLINK, XDP_FLAGS_DRV_MODE) as link, started(config, UPLINK):
@@ -103,7 +102,7 @@ def test_single_buffer_xdp_program_is_replaced_in_its_link_and_back(config: Conf
 def test_xdp_is_detached_if_driver_refuses_replacement_for_its_mtu(
     config: Config, loaded: LoadedObject, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """A rollback to a release with a single-buffer program has this effect."""
+    """A single-buffer program cannot handle the frames of that MTU."""
     ip("", ["link set port mtu 9000", "link set eth0 mtu 9000"])
     with started(config, UPLINK) as hooks:
         assert program()

@@ -27,7 +27,7 @@ _INTERFACE: Final = re.compile(r"[^/\s:]{1,15}")
 
 
 HOOK: Final = "HOOK"
-"""Value of CNI_COMMAND when the binary runs as an OCI hook (:mod:`~.render_oci_hook`)."""
+"""Value of CNI_COMMAND when the binary runs as an OCI hook (:mod:`~.hook`)."""
 
 
 class Command(StrEnum):
