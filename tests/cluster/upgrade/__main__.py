@@ -10,10 +10,10 @@ is stopped gracefully or killed, and its replacement may be killed during startu
 round, the older agents use a different conntrack size. After each half of a round, a policy
 changes, a pod is added, and all BPF maps are compared with etcd.
 
-Without --revision, the rounds alternate between the releases that allow a rollback, newest first.
-Before them, whole.py upgrades a cluster of each release with all its stored data, mesh.py upgrades
-two connected clusters of the latest, and lossless.py checks upgrade and rollback packet by packet.
-kinds.py rolls back with objects of kinds that the latest release does not know.
+Without --revision, the older revision is the latest release. Before the rounds, whole.py upgrades a
+cluster of that release with all its stored data, mesh.py upgrades two connected clusters, and
+lossless.py checks upgrade and rollback packet by packet. kinds.py rolls back with objects of kinds
+that the release does not know. archives.py opens the data of every release.
 """
 
 import argparse
@@ -22,8 +22,7 @@ import os
 import subprocess
 import sys
 import time
-from collections.abc import Iterator, Mapping, Sequence
-from contextlib import ExitStack
+from collections.abc import Iterator, Sequence
 from itertools import product
 from pathlib import Path
 from random import Random
@@ -34,37 +33,21 @@ from cilia.cli.localcluster.cluster import LocalCluster
 from cilia.contracts.protocols import IpProtocol
 from cilia.kernel.datapath.map_info import open_map_info
 from cilia.kernel.datapath.table import Table
-from cilia.store.kvstore.election import LONG_LEASE_SECONDS
 from laboratory.policies import Policies
-from laboratory.programs.former_tree import ROOT, former_tree
+from laboratory.programs.former_tree import PREVIOUS, ROOT, former_tree
 from services.agent.core.conntrack.quota import FAMILIES
 from tests.cluster.convergence import converge
 from tests.cluster.test_faults import OTHER, PORT, watched_traffic
+from tests.cluster.upgrade.archives import ARCHIVES, run_archive
 from tests.cluster.upgrade.kinds import run_new_kinds
 from tests.cluster.upgrade.lossless import run_lossless
 from tests.cluster.upgrade.mesh import run_mesh
 from tests.cluster.upgrade.names import run_names
-from tests.cluster.upgrade.releases import REVISIONS
 from tests.cluster.upgrade.whole import run_whole
 from tools.suites.needs import check_releases
 
-LATEST: Final = max(REVISIONS)
-ROLLBACK_VERSIONS: Final = sorted(REVISIONS.keys() - {1}, reverse=True)
-"""Format versions of the releases that can run beside this tree."""
-ALTERED: Final = frozenset(
-    {
-        "cilia_ct4",
-        "cilia_ct4_index",
-        "cilia_ct6",
-        "cilia_ct6_index",
-        "cilia_precedents",
-        "cilia_policy_slots",
-        "cilia_scratch",
-        "cilia_dns_scratch",
-    }
-    | {"cilia_frontends", "cilia_non_masquerade"}
-)
-"""Maps that have another size or layout in some release. Each swap migrates them."""
+ALTERED: Final = frozenset({"cilia_ct4", "cilia_ct4_index", "cilia_ct6", "cilia_ct6_index"})
+"""Maps that have another size or layout in the older revision. Each swap migrates them."""
 FORMER_FLOWS: Final = "150000"
 """Size of the maps of flows that former agents want in every other round."""
 START_SECONDS: Final = 3.0
@@ -105,8 +88,6 @@ class Upgrade:
             remade = {name for name, identity in self._maps().items() if maps.get(name, identity) != identity}
             self.remade += len(remade)
             problems += [f"{name} was made anew" for name in remade if name.partition("/")[2] not in ALTERED]
-            if tree == self._former:  # 36902125 cannot shorten the lease of a killed leader
-                await asyncio.sleep(LONG_LEASE_SECONDS)
             await self._change(f"{number}{'former' if tree == self._former else 'today'}")
         return problems
 
@@ -148,23 +129,22 @@ def _has_module(tree: Path, command: Sequence[str]) -> bool:
     return tree.joinpath(*module.split(".")).is_dir()
 
 
-async def run(formers: Sequence[Path], rounds: int, seed: int) -> list[str]:
+async def run(former: Path, rounds: int, seed: int) -> list[str]:
     """Play the rounds on a cluster of their own; return what went wrong."""
     cluster = LocalCluster.up(f"upgrade-{os.getpid()}", nodes=2)
     problems: list[str] = []
     try:
-        random = Random(seed)
-        upgrades = [Upgrade(cluster, former, random) for former in formers]
+        upgrade = Upgrade(cluster, former, Random(seed))
         async with watched_traffic(cluster, Policies(cluster)) as watched:
             for number in range(rounds):
                 began = time.monotonic()
-                problems += await upgrades[number % len(upgrades)].play(number)
+                problems += await upgrade.play(number)
                 print(f"round {number + 1} of {rounds}: {time.monotonic() - began:.0f} s", flush=True)
         sent = sum(tally.sent for tally in watched.allowed.values())
         print(
             f"{sent} packets and connections, {watched.denied} denied attempts; "
-            f"{sum(each.killed_midway for each in upgrades)} processes killed midway, "
-            f"{sum(each.remade for each in upgrades)} maps recreated"
+            f"{upgrade.killed_midway} processes killed midway, "
+            f"{upgrade.remade} maps recreated"
         )
         leaks = [f"{watched.leaked} denied attempts got through"] if watched.leaked else []
         idle = [] if watched.is_telling() else ["too little traffic to tell anything"]
@@ -173,38 +153,30 @@ async def run(formers: Sequence[Path], rounds: int, seed: int) -> list[str]:
         cluster.down()
 
 
-def run_releases(trees: Mapping[int, Path]) -> list[str]:
-    """Upgrade from every release, given the trees by format version; return what went wrong."""
-    problems: list[str] = []
-    for version, tree in trees.items():
-        problems += asyncio.run(run_whole(version, tree))
-        if version in ROLLBACK_VERSIONS:
-            problems += [f"from format {version}: {each}" for each in asyncio.run(run_lossless(tree))]
-    problems += asyncio.run(run_names(trees[LATEST]))
-    problems += asyncio.run(run_new_kinds(LATEST, trees[LATEST]))
-    return problems + asyncio.run(run_mesh(LATEST, trees[LATEST]))
+def run_releases(former: Path) -> list[str]:
+    """Upgrade from the latest release, and open the data of all; return what went wrong."""
+    scenarios = (run_whole, run_lossless, run_names, run_new_kinds, run_mesh)
+    problems = [problem for scenario in scenarios for problem in asyncio.run(scenario(former))]
+    return problems + [problem for path in sorted(ARCHIVES.iterdir()) for problem in run_archive(path)]
 
 
 def main() -> int:
     """Run it."""
     parser = argparse.ArgumentParser(description=__doc__.partition("\n\n")[0])
-    parser.add_argument("--revision", help="play only the rounds, with this git revision instead of the releases")
+    parser.add_argument("--revision", help="play only the rounds, with this git revision instead of the release")
     parser.add_argument("--rounds", type=int, default=5, help="ways there and back (default: %(default)s)")
     parser.add_argument("--seed", type=int, default=1, help="of the order, the ends and the kills")
     arguments = parser.parse_args()
-    with ExitStack() as stack:
-        if arguments.revision:
-            command = ["git", "cat-file", "-e", f"{arguments.revision}^{{tree}}"]
-            if subprocess.run(command, cwd=ROOT, capture_output=True, check=False).returncode:
-                parser.error(f"this clone has no {arguments.revision}; 'git fetch --unshallow' brings all revisions")
-            problems, formers = [], [stack.enter_context(former_tree(arguments.revision))]
-        elif missing := check_releases(ROOT):
-            print(f"skipped: {missing}")
-            return 0
-        else:
-            trees = {version: stack.enter_context(former_tree(commit)) for version, commit in REVISIONS.items()}
-            problems, formers = run_releases(trees), [trees[version] for version in ROLLBACK_VERSIONS]
-        problems += asyncio.run(run(formers, arguments.rounds, arguments.seed))
+    if arguments.revision:
+        command = ["git", "cat-file", "-e", f"{arguments.revision}^{{tree}}"]
+        if subprocess.run(command, cwd=ROOT, capture_output=True, check=False).returncode:
+            parser.error(f"this clone has no {arguments.revision}; 'git fetch --unshallow' brings all revisions")
+    elif missing := check_releases(ROOT):
+        print(f"skipped: {missing}")
+        return 0
+    with former_tree(arguments.revision or PREVIOUS) as former:
+        problems = [] if arguments.revision else run_releases(former)
+        problems += asyncio.run(run(former, arguments.rounds, arguments.seed))
     for problem in problems:
         print(problem)
     return min(len(problems), 1)

@@ -23,15 +23,15 @@ from tests.new_kinds import banner, build_tree, quarantine
 SLOW_SECONDS = 120
 
 
-async def run_new_kinds(version: int, former: Path) -> list[str]:
+async def run_new_kinds(former: Path) -> list[str]:
     """Run the steps on a cluster of its own, with TLS; return what went wrong."""
     with TemporaryDirectory(prefix="kinds-") as scratch:
-        new = Release(version, build_tree(Path(scratch)), f"kinds-{os.getpid()}")
+        new = Release(build_tree(Path(scratch)), f"kinds-{os.getpid()}")
         cluster = new.start_cluster()
         try:
             async with watched_traffic(cluster, Policies(cluster)) as watched:
                 await _check_refusals(cluster, new, former)
-                await _roll_back(cluster, new, Release(version, former, new.cluster))
+                await _roll_back(cluster, new, Release(former, new.cluster))
             print(f"new kinds: {sum(each.sent for each in watched.allowed.values())} exchanges", flush=True)
             return watched.losses() + ([f"{watched.leaked} denied attempts got through"] if watched.leaked else [])
         finally:

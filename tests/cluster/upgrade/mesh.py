@@ -34,9 +34,9 @@ spec:
 """
 
 
-async def run_mesh(format_version: int, tree: Path) -> list[str]:
+async def run_mesh(tree: Path) -> list[str]:
     """Upgrade a mesh of the release in ``tree``; return what went wrong."""
-    releases = [Release(format_version, tree, f"{name}-{os.getpid()}") for name in ("east", "west")]
+    releases = [Release(tree, f"{name}-{os.getpid()}") for name in ("east", "west")]
     with ExitStack() as stack:
         _start(stack, releases[0], (), CLUSTER_IP)
         _start(stack, releases[1], ("--mesh", releases[0].cluster), None)
@@ -50,11 +50,11 @@ async def run_mesh(format_version: int, tree: Path) -> list[str]:
         block_until(lambda: _delivers(machines["client"], web, CLUSTER_IP, PORT))
         async with run_traffic(east, machines, allowed, denied) as watched:
             for cluster, release in zip((east, west), releases, strict=True):
-                await asyncio.to_thread(_upgrade, cluster, release)
+                await asyncio.to_thread(_upgrade, cluster)
                 await asyncio.to_thread(_check_new_pods, (east, west), f"after-{release.cluster}")
                 for each in releases:
                     await asyncio.to_thread(each.cilia, "status", "--wait", "--timeout", "1m")
-        return [f"mesh: {problem}" for problem in check_traffic(watched, format_version, ", in a mesh")]
+        return [f"mesh: {problem}" for problem in check_traffic(watched, "mesh")]
 
 
 def _start(stack: ExitStack, release: Release, options: tuple[str, ...], cluster_ip: str | None) -> None:
@@ -65,9 +65,9 @@ def _start(stack: ExitStack, release: Release, options: tuple[str, ...], cluster
     release.cilia("policy", "apply", "-f", "-", "--wait", text=POLICY)
 
 
-def _upgrade(cluster: LocalCluster, release: Release) -> None:
+def _upgrade(cluster: LocalCluster) -> None:
     assert "service/mesh-1" in cluster.state.processes
-    upgrade_services(cluster, release)
+    upgrade_services(cluster)
     for node in NODES:
         cluster.restart_gently([f"agent/{node}"], lambda _: None)
 

@@ -1,4 +1,4 @@
-"""The releases from which Cilia upgrades, and clusters that a release's own code starts."""
+"""Clusters that a release's own code starts, and the upgrade of their control plane."""
 
 import os
 import subprocess
@@ -7,14 +7,10 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Final
 
-from cilia.cli.localcluster import processes
 from cilia.cli.localcluster.cluster import LocalCluster
-from cilia.cli.localcluster.state import StartedProcess
-from laboratory.command_line import COMMAND_SECONDS, PROGRAM, cilia
-from laboratory.programs.former_tree import ROOT
+from laboratory.command_line import COMMAND_SECONDS, cilia
+from laboratory.programs.former_tree import ROOT, cli_module
 
-REVISIONS: Final = {1: "12a859c", 2: "36902125", 3: "5ba70a14"}
-"""Format version -> the commit of its release."""
 NODES: Final = ("node1", "node2")
 
 
@@ -22,7 +18,6 @@ NODES: Final = ("node1", "node2")
 class Release:
     """The command line of one built tree, directed at one local cluster."""
 
-    format_version: int
     tree: Path
     cluster: str
 
@@ -30,12 +25,12 @@ class Release:
         """Run a command that must succeed, with ``text`` as its input; return its output."""
         words = ("--cluster", self.cluster, *arguments)
         run = cilia(*words, text=text) if self.tree == ROOT else self._run_in_tree(words, text)
-        assert run.returncode == 0, f"format {self.format_version}: {' '.join(arguments)}: {run.stdout}{run.stderr}"
+        assert run.returncode == 0, f"{self.tree}: {' '.join(arguments)}: {run.stdout}{run.stderr}"
         return run.stdout
 
     def _run_in_tree(self, words: tuple[str, ...], text: str) -> "subprocess.CompletedProcess[str]":
         return subprocess.run(
-            [sys.executable, "-m", PROGRAM, *words],
+            [sys.executable, "-m", cli_module(self.tree), *words],
             input=text,
             cwd=self.tree,
             env=os.environ | {"PYTHONPATH": str(self.tree)},
@@ -46,21 +41,12 @@ class Release:
         )
 
     def start_cluster(self) -> LocalCluster:
-        """Start the cluster. From format version 2 on it has TLS, hubble and a flow history."""
-        external_host = "--world" if self.format_version == 1 else "--external-host"
-        self.cilia("cluster", "up", "--name", self.cluster, "--nodes", str(len(NODES)), external_host)
+        """Start the cluster, with TLS, hubble and a flow history."""
+        self.cilia("cluster", "up", "--name", self.cluster, "--nodes", str(len(NODES)), "--external-host")
         return LocalCluster.open(self.cluster)
 
 
-def upgrade_services(cluster: LocalCluster, old: Release) -> None:
+def upgrade_services(cluster: LocalCluster) -> None:
     """Replace the services with this tree's, as docs/operations/upgrade.md describes."""
-    names = [name for name in cluster.state.processes if name.startswith("service/")]
-    if old.format_version > 1:
-        for name in names:
-            cluster.restart_gently([name], lambda _: None)
-        return
-    processes.terminate(map(cluster.process, names))
-    wanted = processes.commands(cluster.layout, (), 1, "", {}, {}, None)
-    for name, (namespace, command) in wanted.items():
-        cluster.state.processes.setdefault(name, StartedProcess(command, namespace, 0, 0))  # a new service
-    cluster.restart_gently([name for name in wanted if name.startswith("service/")], lambda _: None)
+    for name in [name for name in cluster.state.processes if name.startswith("service/")]:
+        cluster.restart_gently([name], lambda _: None)

@@ -3,7 +3,8 @@
 import json
 import subprocess
 from base64 import b64decode
-from typing import Any
+from collections.abc import Container
+from typing import Any, Final
 
 import msgspec
 
@@ -16,6 +17,8 @@ from cilia.runtime.pki.directory import NATS_CONFIG
 from tests.cluster.convergence import compare, etcdctl
 from tests.cluster.upgrade.releases import Release
 
+MARKED_PORT: Final = 4711
+"""Port of one datagram, which the flow history must still show after the upgrade."""
 Inventory = dict[str, dict[str, object]]
 """Kind of data -> name -> content."""
 
@@ -44,28 +47,33 @@ def read_permissions(cluster: LocalCluster) -> set[str]:
     return found
 
 
-def take_inventory(cluster: LocalCluster, release: Release, *, has_services: bool) -> Inventory:
-    """Return the stored data, as etcd has it and as a release's command line shows it."""
+def take_inventory(cluster: LocalCluster, release: Release, stored_at: str, wanted: Container[str] = ()) -> Inventory:
+    """Return the stored data, as etcd has it and as a release's command line shows it.
+
+    Args:
+        stored_at: A time after the objects were stored, for the timeline.
+        wanted: The kinds of data to read, if not all.
+    """
 
     def show(*arguments: str) -> Any:
-        return json.loads(release.cilia(*arguments, "-o", "json"))
+        return json.loads(release.cilia(*arguments, "-o", "json") or "{}")
 
-    history = show("policy", "history")
-    found: Inventory = {
-        "etcd": _lasting_keys(cluster),
-        "policy": {f"{each['kind']}/{each['name']}": each["author"] for each in show("policy", "list")},
-        "policy revision": {
+    readers = {
+        "etcd": lambda: msgspec.json.decode(msgspec.json.encode(_lasting_keys(cluster))),
+        "policy": lambda: {f"{each['kind']}/{each['name']}": each["author"] for each in show("policy", "list")},
+        "policy revision": lambda: {
             str(row["revision"] % REVISIONS): _describe_change(row["change"])  # a restore adds a prefix
-            for row in (history["rows"] if release.format_version == 1 else history)
+            for row in show("policy", "history")
         },
-        "endpoint": _select(show("endpoint", "list"), "node", "id", "identity", "ipv4", "ipv6"),
-        "node": _select(show("node", "list"), "ipv4", "ipv6", "pod_cidrs"),
-        "recorded flow": {_flow_name(each): each["verdict"] for each in show("flows")},
+        "endpoint": lambda: _select(show("endpoint", "list"), "node", "id", "identity", "ipv4", "ipv6"),
+        "node": lambda: _select(show("node", "list"), "ipv4", "ipv6", "pod_cidrs"),
+        "recorded flow": lambda: {_flow_name(each): each["verdict"] for each in show("flows")},
+        "service": lambda: {"web": show("service", "list")},
+        "address pool": lambda: {"all": show("service", "pools")},
+        "flow history": lambda: show("observe", "--since", "100000h", "--to-port", str(MARKED_PORT), "--first", "1"),
+        "timeline": lambda: {"endpoints": show("at", stored_at, "endpoints", "-A")},
     }
-    if has_services:
-        found["service"] = {"web": show("service", "list")}
-        found["address pool"] = {"all": show("service", "pools")}
-    return found
+    return {kind: read() for kind, read in readers.items() if not wanted or kind in wanted}
 
 
 def find_missing(before: Inventory, after: Inventory) -> list[str]:
@@ -102,12 +110,8 @@ def _lasting_keys(cluster: LocalCluster) -> dict[str, object]:
 
 
 def _describe_change(change: dict[str, Any]) -> object:
-    def read(document: object) -> object:
-        """Format version 1 printed documents as JSON text."""
-        return json.loads(document or "null") if isinstance(document, str) else document
-
-    steps = [(step["key"], read(step["before"]), read(step["after"])) for step in change["steps"]]
-    return change["author"], change["cause"], steps
+    steps = [[step["key"], step["before"], step["after"]] for step in change["steps"]]
+    return [change["author"], change["cause"], steps]
 
 
 def _select(rows: list[dict[str, Any]], *fields: str) -> dict[str, object]:

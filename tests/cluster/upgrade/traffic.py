@@ -76,16 +76,15 @@ def create_machines(cluster: LocalCluster) -> Machines:
     return {**pods, **hosts, "world": cluster.external_host()}
 
 
-def allowed_paths(machines: Machines, *, has_services: bool) -> Iterator[tuple[str, str, int]]:
+def allowed_paths(machines: Machines) -> Iterator[tuple[str, str, int]]:
     """Yield clients, and the addresses and ports that they may reach."""
     web = machines["web"]
     for client in ("near", "far"):
         yield from ((client, address, TARGET_PORT) for address in web.addresses)
     yield from ((node, web.ipv4, TARGET_PORT) for node in ("node1", "node2"))
     yield "far", machines["world"].ipv4, TARGET_PORT
-    if has_services:
-        yield "far", CLUSTER_IP, PORT
-        yield "world", machines["node2"].ipv4, NODE_PORT
+    yield "far", CLUSTER_IP, PORT
+    yield "world", machines["node2"].ipv4, NODE_PORT
 
 
 def denied_paths(machines: Machines) -> Iterator[tuple[str, str]]:

@@ -1,4 +1,4 @@
-"""Checks that all data stored by an earlier release is intact after an upgrade under traffic.
+"""Checks that all data stored by the latest release is intact after an upgrade under traffic.
 
 The release's own code starts the cluster and stores the data. This tree then replaces the control
 plane, and the agents node by node, without ``cilia pki init``. Last, the release's backup is
@@ -6,11 +6,8 @@ restored.
 """
 
 import asyncio
-import json
 import os
-import re
 import socket
-import subprocess
 import time
 from contextlib import closing
 from pathlib import Path
@@ -25,14 +22,20 @@ from cilia.contracts.keys import Keys
 from cilia.contracts.messages import Empty
 from cilia.contracts.times import format_rfc3339
 from cilia.runtime.errors import Failure
-from cilia.runtime.files.formats import FORMAT_VERSION
 from laboratory.faults.etcd_backups import restore_snapshot
 from laboratory.programs.former_tree import ROOT
 from laboratory.wait import block_until
-from tests.cluster.convergence import converge, etcdctl
+from tests.cluster.convergence import converge
 from tests.cluster.test_faults import OTHER, Watched
 from tests.cluster.upgrade.releases import NODES, Release, upgrade_services
-from tests.cluster.upgrade.stored import Inventory, find_missing, read_keys, read_permissions, take_inventory
+from tests.cluster.upgrade.stored import (
+    MARKED_PORT,
+    Inventory,
+    find_missing,
+    read_keys,
+    read_permissions,
+    take_inventory,
+)
 from tests.cluster.upgrade.traffic import (
     POLICIES,
     SERVICES,
@@ -43,30 +46,6 @@ from tests.cluster.upgrade.traffic import (
     run_traffic,
 )
 
-MARKED_PORT: Final = 4711
-"""Port of one datagram, which the flow history must still show after the upgrade."""
-MAX_LOST_FROM_FORMAT_1: Final = 25
-"""Datagrams per stream: 0.5 s of an established flow. The conntrack and NAT maps are copied, and a
-flow that starts during the switch may lose its reply.
-"""
-OPTIONAL_PERMISSION: Final = re.compile(
-    r"\.flow\.[^.]+$|\.(announcements|conditions|podnames)\b|\.bgp-|\.fqdn-list$|\.ipam\.label$"
-    r"|\.policy\.edits$|\.pods\.changed$|\.ipam\.encryption-status$|\.ipam\.summaries$"
-    r"|\.policy\.secret-|\.secrets\.changed$|/policy-secrets/|/secrets-version$"
-    r"|\.hosts\b|\.host-(firewall|offer|report|version)\b|/host-policy/"
-    r"|\.egress(-nodes)?\b"
-    r"|\.cilium-endpoint\.|kubernetes\b.*\.request\.(ipam\.register|identity\.(publish|withdraw))\."
-    r"|\.mesh-probe$|\.ipam\.cordon$| \$SRV\."
-    r"|\.watch-[a-z]+$|\.docker-(state|subnets)$|\.ipam\.subnet\."
-    r"|\.gateway(s|workloads|status)\b|\.gateway-await$|/objects/|loadbalancer\b.*\.request\.\*\.status$"
-    r"|\.gateway-denials\.|\.denials-wait$"
-    r"|policy\b.*\.request\.(policy|\*)\.status$"
-)
-"""Permissions that format 2 lacked. They serve the setting ``flows``, BGP and L2 policies, service
-names, ``cilia fqdn list``, fresher pod names in flows, the labels of policy events, encryption,
-secrets, agents' summaries, the probes of an observer's ``cilia mesh check``, service discovery,
-gateways, or Kubernetes, whose issuer updates the permissions itself.
-"""
 ALARMS: Final = (
     "Traceback",
     "somebody else changed",
@@ -87,12 +66,11 @@ class Scenario:
     """A cluster of one release, and the steps of its upgrade. Each step blocks."""
 
     def __init__(self, old: Release, cluster: LocalCluster) -> None:
-        self.old, self.new = old, Release(FORMAT_VERSION, ROOT, old.cluster)
+        self.old, self.new = old, Release(ROOT, old.cluster)
         self.cluster = cluster
-        self.has_services = self.has_history = self.has_tls = old.format_version > 1
-        self._backup = cluster.layout.directory / "backup.db"
-        self._before: Inventory = {}
-        self._stored_at = ""
+        self.backup = cluster.layout.directory / "backup.db"
+        self.before: Inventory = {}
+        self.stored_at = ""
 
     def store_objects(self) -> Machines:
         """Store pods, services, and policies with a history of creations and a deletion."""
@@ -100,22 +78,17 @@ class Scenario:
         for text in (OTHER % (1, 8001), OTHER % (2, 8002), POLICIES):
             self.old.cilia("policy", "apply", "-f", "-", "--wait", text=text)
         self.old.cilia("policy", "delete", "--wait", "shop/other-2")
-        if self.has_services:
-            self.old.cilia("service", "apply", "-f", "-", "--wait", text=SERVICES)
+        self.old.cilia("service", "apply", "-f", "-", "--wait", text=SERVICES)
         with closing(machines["near"].open_socket(socket.SOCK_DGRAM)) as marked:
             marked.sendto(b"marked", (machines["web"].ipv4, MARKED_PORT))
-        self._stored_at = format_rfc3339(time.time_ns())
+        self.stored_at = format_rfc3339(time.time_ns())
         return machines
 
     def back_up(self) -> None:
         """Take the inventory once flows are recorded, and then a backup."""
         block_until(lambda: len(read_keys(self.cluster, Keys(self.old.cluster).flows)) > 1)
-        self._before = self._take_inventory(self.old)
-        if self.old.format_version == 1:  # it had no command for backups
-            save = [*etcdctl(self.cluster), "snapshot", "save", str(self._backup)]
-            subprocess.run(save, check=True, capture_output=True)
-        else:
-            self.old.cilia("backup", "--file", str(self._backup))
+        self.before = take_inventory(self.cluster, self.old, self.stored_at)
+        self.old.cilia("backup", "--file", str(self.backup))
 
     def upgrade_agent_without_bus(self, node: str) -> None:
         """Replace an agent while NATS is down, so that its programs have only the migrated maps."""
@@ -134,7 +107,7 @@ class Scenario:
 
     def check_stored(self, when: str) -> list[str]:
         """Return what this tree does not show as the release did, and keys that would expire."""
-        problems = find_missing(self._before, self._take_inventory(self.new))
+        problems = find_missing(self.before, take_inventory(self.cluster, self.new, self.stored_at, self.before))
         leaders = Keys(self.new.cluster).leaders
         leased = [key for key, record in read_keys(self.cluster).items() if record.get("lease")]
         problems += [f"{key} still has a lease" for key in leased if not key.startswith(leaders)]
@@ -142,7 +115,7 @@ class Scenario:
 
     def use_stored(self) -> None:
         """Build on the old data: undo a deletion of a policy, and add a pod."""
-        before_deletion = sorted(self._before["policy revision"], key=int)[-2]
+        before_deletion = sorted(self.before["policy revision"], key=int)[-2]
         self.new.cilia("policy", "rollback", before_deletion, "--wait")
         self.new.cilia("policy", "get", "shop/other-2")
         self.cluster.pod("node2", "shop", "late", {"app": "monitor"})
@@ -150,14 +123,12 @@ class Scenario:
 
     def check_certificates(self) -> list[str]:
         """Return the permissions that only a manual ``cilia pki init`` would grant."""
-        if not self.has_tls:
-            return []
         before = read_permissions(self.cluster)
         self.new.cilia("pki", "init")
         authorize_etcd(self.cluster.layout)
         self.new.cilia("pki", "status")
         added = sorted(read_permissions(self.cluster) - before)
-        return [f"needs 'cilia pki init': {each}" for each in added if not OPTIONAL_PERMISSION.search(each)]
+        return [f"needs 'cilia pki init': {each}" for each in added]
 
     def read_alarms(self) -> list[str]:
         """Return the first alarming line of each log."""
@@ -167,23 +138,13 @@ class Scenario:
 
     def restore(self) -> None:
         """Restore the release's backup, and wait until the later rollback of policies is undone."""
-        restore_snapshot(self.cluster, self._backup)
+        restore_snapshot(self.cluster, self.backup)
         keys = Keys(self.new.cluster)
         services = {name.removeprefix("service/").removesuffix("-1") for name in self.cluster.state.processes}
         wanted = {keys.format_version(each) for each in services & {"ipam", "identity", "policy", "recorder"}}
         block_until(lambda: wanted <= read_keys(self.cluster, keys.all_progress).keys())
         block_until(lambda: "other-2" not in self.new.cilia("policy", "list"))
         self.new.cilia("status", "--wait", "--timeout", "1m")
-
-    def _take_inventory(self, release: Release) -> Inventory:
-        found = take_inventory(self.cluster, release, has_services=self.has_services)
-        if self.has_history:
-            marked = release.cilia(
-                "observe", "--since", "1h", "--to-port", str(MARKED_PORT), "--first", "1", "-o", "json"
-            )
-            found["flow history"] = json.loads(marked or "{}")  # field by field, since fields may be added
-            found["timeline"] = {"endpoints": release.cilia("at", self._stored_at, "endpoints", "-A", "-o", "json")}
-        return found
 
 
 def _responds(cluster: LocalCluster, node: str) -> bool:
@@ -194,13 +155,13 @@ def _responds(cluster: LocalCluster, node: str) -> bool:
     return True
 
 
-async def run_whole(format_version: int, tree: Path) -> list[str]:
+async def run_whole(tree: Path) -> list[str]:
     """Upgrade a cluster of the release in ``tree``; return what went wrong."""
-    old = Release(format_version, tree, f"whole-{os.getpid()}")
+    old = Release(tree, f"whole-{os.getpid()}")
     try:
         scenario = Scenario(old, old.start_cluster())
         try:
-            return [f"from format {format_version}: {problem}" for problem in await _play(scenario)]
+            return [f"upgrade: {problem}" for problem in await _play(scenario)]
         finally:
             scenario.cluster.down()
     finally:
@@ -209,10 +170,10 @@ async def run_whole(format_version: int, tree: Path) -> list[str]:
 
 async def _play(scenario: Scenario) -> list[str]:
     machines, cluster, problems = scenario.store_objects(), scenario.cluster, list[str]()
-    allowed = allowed_paths(machines, has_services=scenario.has_services)
+    allowed = allowed_paths(machines)
     async with run_traffic(cluster, machines, allowed, denied_paths(machines)) as watched:
         await asyncio.to_thread(scenario.back_up)
-        await asyncio.to_thread(upgrade_services, cluster, scenario.old)
+        await asyncio.to_thread(upgrade_services, cluster)
         await _send_more(watched)
         await asyncio.to_thread(scenario.upgrade_agent_without_bus, NODES[0])
         await _send_more(watched)
@@ -224,7 +185,7 @@ async def _play(scenario: Scenario) -> list[str]:
         await asyncio.to_thread(scenario.use_stored)
         await converge(cluster)
         await _send_more(watched)
-    problems += check_traffic(watched, scenario.old.format_version) + scenario.read_alarms()
+    problems += check_traffic(watched, "upgrade") + scenario.read_alarms()
     await asyncio.to_thread(scenario.restore)
     await converge(cluster)
     problems += await asyncio.to_thread(scenario.check_stored, "after the restore")
@@ -236,16 +197,14 @@ async def _send_more(watched: Watched) -> None:
     await next(iter(watched.allowed.values())).wait_for_more(100)
 
 
-def check_traffic(watched: Watched, format_version: int, where: str = "") -> list[str]:
+def check_traffic(watched: Watched, scenario: str) -> list[str]:
     """Print the totals of the traffic, and return its losses and leaks."""
     tallies = watched.allowed.values()
     print(
-        f"from format {format_version}{where}: "
-        f"{sum(each.lost for each in tallies)} of {sum(each.sent for each in tallies)} "
+        f"{scenario}: {sum(each.lost for each in tallies)} of {sum(each.sent for each in tallies)} "
         f"allowed datagrams lost, {watched.leaked} of {watched.denied} denied ones passed",
         flush=True,
     )
-    limit = MAX_LOST_FROM_FORMAT_1 if format_version == 1 else 0
-    problems = watched.losses() if any(each.lost > limit for each in tallies) else []
+    problems = watched.losses()
     problems += [f"{watched.leaked} denied datagrams passed"] if watched.leaked else []
     return problems + ([] if watched.is_telling() else ["too little traffic to conclude anything"])
