@@ -17,9 +17,8 @@ from cilia.runtime.diagnostics.health import serve_health
 from cilia.runtime.diagnostics.metrics import Family, Metrics, add_process_metrics
 from cilia.runtime.errors import Failure
 from cilia.runtime.process.lifecycle import Loop, run_service, stop_on_signals, supervise
-from services.control_plane.config import Config
 from services.control_plane.runner import Runner
-from services.control_plane.settings import Component, read_plan
+from services.control_plane.settings import Component, Config, read_plan
 
 log = logging.getLogger(__name__)
 

@@ -1,4 +1,4 @@
-"""Divides the flags and environment variables of ``cilia-control-plane`` among its components.
+"""The settings of ``cilia-control-plane``, and their division among its components.
 
 From lowest to highest priority, a component's settings come from: its configuration file, variables
 for all components, its own variables, flags for all components, and its own flags.
@@ -8,6 +8,8 @@ from collections.abc import Awaitable, Callable, Mapping, Sequence
 from dataclasses import dataclass
 from importlib import import_module
 from typing import Any, Final
+
+from msgspec import Struct
 
 from cilia.contracts.names import suggest
 from cilia.runtime.configuration.config import (
@@ -19,14 +21,50 @@ from cilia.runtime.configuration.config import (
     merge_layers,
     settings_of,
 )
+from cilia.runtime.diagnostics.logs import LogConfig
+from cilia.runtime.diagnostics.metrics_tls import MetricsTls
 from cilia.runtime.errors import BadConfig, BadInput
 from cilia.runtime.process.epochs import per_epoch
-from services.control_plane.config import COMPONENTS, Config
 
 PLACEHOLDER: Final = "{component}"
 _FILE: Final = Setting(("config",), str, "")
 _LISTEN: Final = "telemetry.listen"
 """Without a component's name, this setting belongs to the process: an address has one listener."""
+REQUIRED: Final = ("ipam", "identity", "policy", "loadbalancer", "recorder", "operator")
+COMPONENTS: Final = (*REQUIRED, "kubernetes", "mesh", "hubble")
+
+
+class ProcessTelemetry(MetricsTls, frozen=True, kw_only=True):
+    """Metrics and the health check of the whole process."""
+
+    listen: str = ""
+    """Address that serves ``/metrics`` and ``/healthz`` of all components together, as
+    ``host:port``. If empty, they are not served.
+    """
+
+
+class Config(Struct, frozen=True, kw_only=True):
+    """Runs several control-plane components in one process. It also takes their flags and
+    variables: ``--log-level`` and ``CILIA_LOG_LEVEL`` apply to every component with that setting,
+    ``--ipam.log-level`` and ``CILIA_IPAM__LOG_LEVEL`` only to ipam. In their values,
+    ``{component}`` stands for the component's name. Files hold only the settings of components,
+    as in ``--config /etc/cilia/{component}.toml``. ``--ipam.help`` lists the settings of ipam.
+    """
+
+    components: tuple[str, ...] = REQUIRED
+    """Components to run. ``kubernetes``, ``mesh`` and ``hubble`` can be added. A default component
+    that is left out must run in another process.
+    """
+    log: LogConfig = LogConfig()
+    telemetry: ProcessTelemetry = ProcessTelemetry()
+
+    def __post_init__(self) -> None:
+        choices = f"choose from {', '.join(COMPONENTS)}"
+        for name in self.components or ("",):
+            if name not in COMPONENTS:
+                raise BadConfig("components", name, reason=f"no such component; {choices}")
+            if self.components.count(name) > 1:
+                raise BadConfig("components", name, reason="is listed twice")
 
 
 @dataclass(frozen=True, slots=True)

@@ -33,11 +33,10 @@ from services.identity.config import Config
 from services.identity.gc import GCCounters, IdentityGC
 from services.identity.numbering import store_numbering, with_kept_id
 from services.identity.numbers import identity_range
-from services.identity.recovery import report_identities_ready
+from services.identity.recovery import report_identities_ready, rows_to_restore
 from services.identity.renumbering import Renumbering
 from services.identity.republication import Republication
 from services.identity.requests import Requests
-from services.identity.restore_rows import rows_to_restore
 from services.identity.views import make_views
 
 

@@ -29,10 +29,9 @@ from services.ipam.encryption.recovery import Recovery
 from services.ipam.encryption.requests import EncryptionRequests
 from services.ipam.encryption.settings import Settings
 from services.ipam.encryption.store import PlanStore
-from services.ipam.grant_gc import LastGrantGc
 from services.ipam.grants import BlockAllocator
 from services.ipam.heartbeats import Heartbeats
-from services.ipam.orphans import OrphanCollector
+from services.ipam.orphans import LastGrantGc, OrphanCollector
 from services.ipam.pool_objects import PoolObjectSync
 from services.ipam.pool_store import restore_pools, store_pools
 from services.ipam.pools import parse_pools, with_reservations

@@ -5,8 +5,10 @@ import logging
 import sys
 from collections.abc import Awaitable, Callable, Iterable
 from contextlib import suppress
+from dataclasses import dataclass
 from typing import Final
 
+import msgspec
 from msgspec.structs import replace
 
 from cilia.bus import Bus
@@ -16,27 +18,31 @@ from cilia.bus.rpc.stalls import StallDetector
 from cilia.contracts import recovery
 from cilia.contracts.ids import NodeName
 from cilia.contracts.ipam import IPAM_REGISTER, Registered, RegisterNode
+from cilia.contracts.keys import Keys
 from cilia.contracts.messages import Empty, Problem, ProblemCode
 from cilia.contracts.names import is_label
 from cilia.contracts.recovery import (
+    AGENT_RECOVERY,
     APPLIED,
     APPLIED_EGRESS,
     CLUSTER,
     DIRECTORY,
     KUBERNETES,
     NODE,
+    AskRecovery,
     ListSources,
+    NodeRecovery,
     SkipSources,
     Sources,
 )
 from cilia.contracts.saved_state import UNSAVED
 from cilia.runtime.concurrency.notify import finishes_within
 from cilia.runtime.errors import Refused, Unavailable
-from cilia.store.kvstore import OutOfSpace
+from cilia.store.kvstore import Etcd, OutOfSpace, Txn, put, unchanged
 from cilia.store.replica.barrier import Barrier, Recovering
 from cilia.store.replica.marks import Marks, Step
 from cilia.store.replica.mirror import RESTORING_ROLES
-from services.ipam.absent_nodes import AbsentNodes
+from services.ipam.cache import IpamCache, read_node
 from services.ipam.recovery_poll import NO_RESPONSE, RESPONSE_SECONDS, RecoveryPoller
 from services.ipam.removal import NodeRemover
 
@@ -59,6 +65,9 @@ _REASONS: Final = {
     UNSAVED: "the saved state is damaged or lacks the latest changes made with cilia, which nodes may enforce; "
     "restore a backup, or repeat those changes and then skip this source",
 }
+ABSENT_POLL_SECONDS: Final = 1.0
+POLLS_PER_SECOND: Final = 250
+WRITES_PER_BATCH: Final = 128
 
 
 class Coordinator:
@@ -227,3 +236,55 @@ class Coordinator:
 
 def _is_rewritten(marks: Marks) -> bool:
     return all(marks.has(Step.REWRITTEN, each) for each in RESTORING_ROLES)
+
+
+@dataclass(frozen=True, slots=True)
+class AbsentNodes:
+    """Writes :attr:`~cilia.contracts.tables.Node.is_absent`, on the leader."""
+
+    bus: Bus
+    etcd: Etcd
+    keys: Keys
+    cache: IpamCache
+    barrier: Barrier
+
+    async def run(self) -> None:
+        """Poll the absent nodes, and record those that have returned, until cancelled."""
+        while True:
+            while not self.cache.absent:
+                await self.cache.has_absent.wait()
+            await self.barrier.wait_for(Step.REGISTERED)
+            history = self.barrier.marks.history
+            try:
+                await self.store(history, await self._find_returned(history), is_absent=False)
+            except Unavailable as error:
+                log.warning("failed to record the absent nodes that have returned, will retry: %s", error)
+            await asyncio.sleep(max(ABSENT_POLL_SECONDS, len(self.cache.absent) / POLLS_PER_SECOND))
+
+    async def store(self, history: int, nodes: Iterable[NodeName], *, is_absent: bool) -> None:
+        """Write the rows of some nodes.
+
+        Raises:
+            Unavailable: etcd does not respond, or is not in ``history`` any more.
+        """
+        names = sorted(nodes)
+        for first in range(0, len(names), WRITES_PER_BATCH):
+            some = names[first : first + WRITES_PER_BATCH]
+            await asyncio.gather(*(self._store_row(history, each, is_absent) for each in some))
+
+    async def _find_returned(self, history: int) -> list[NodeName]:
+        fanout = Fanout(self.bus, AGENT_RECOVERY, AskRecovery(history))
+        outcomes = await fanout.gather(sorted(self.cache.absent), RESPONSE_SECONDS)
+        return [node for node, each in outcomes.items() if isinstance(each, NodeRecovery) and not each.pending]
+
+    async def _store_row(self, history: int, node: NodeName, is_absent: bool) -> None:
+        while found := await self.etcd.get(self.keys.node(node)):
+            if history != self.etcd.history:
+                raise Recovering
+            write = put(found.key, msgspec.json.encode(replace(read_node(found.value), is_absent=is_absent)))
+            if (await self.etcd.txn(Txn((unchanged(found.key, found.mod_revision),), (write,)))).succeeded:
+                if is_absent:
+                    log.warning("node %s is absent: its agent has not published its pods; keeping its blocks", node)
+                else:
+                    log.info("node %s has published its pods in the rebuilt etcd", node)
+                return

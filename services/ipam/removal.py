@@ -4,7 +4,9 @@ A block is therefore never granted again while endpoints of its previous owner r
 """
 
 from collections.abc import Sequence
+from contextlib import suppress
 from dataclasses import dataclass
+from ipaddress import ip_address
 from random import Random
 from typing import Final
 
@@ -15,9 +17,21 @@ from cilia.contracts.keys import Keys
 from cilia.contracts.tables import Node
 from cilia.runtime.concurrency.backoff import Backoff
 from cilia.runtime.errors import TooContended
-from cilia.store.kvstore import Compare, Etcd, Record, Txn, absent, delete, delete_prefix, get, put, unchanged, value_is
+from cilia.store.kvstore import (
+    Compare,
+    Etcd,
+    OutOfSpace,
+    Record,
+    Txn,
+    absent,
+    delete,
+    delete_prefix,
+    get,
+    put,
+    unchanged,
+    value_is,
+)
 from services.ipam.cache import IpamCache
-from services.ipam.deleted_addresses import record_deleted
 from services.ipam.errors import NodeStillAlive
 
 ATTEMPTS: Final = 20
@@ -29,6 +43,7 @@ BLOCKS_PER_TXN: Final = 64
 ANY_INCARNATION: Final = Incarnation(0)
 
 _NODE_DECODER: Final = msgspec.json.Decoder(Node)
+KEEP_SECONDS: Final = 7 * 86_400
 
 
 @dataclass(frozen=True, slots=True)
@@ -118,3 +133,24 @@ class NodeRemover:
             is_its_own = value_is(key, msgspec.json.encode(block))
             await self.etcd.txn(Txn((is_no_node, is_its_own), (delete(key),)))
         return Revision(outcome.revision)
+
+
+# Remembers the addresses of the encrypting nodes that were deleted since etcd last lost data.
+#
+# An agent cannot tell from its next snapshot whether a missing node was deleted or lost. It blocks
+# clear text to the node's addresses until it finds them in this list.
+
+
+async def record_deleted(etcd: Etcd, keys: Keys, node: Node) -> None:
+    """Record the addresses of a node that a user or Kubernetes deletes."""
+    if node.wireguard:
+        names = (keys.deleted_addresses + str(ip_address(each)) for each in (node.ipv4, node.ipv6) if each)
+        with suppress(OutOfSpace):  # a full etcd must still permit the deletion
+            await etcd.put_many([(each, str(etcd.history).encode()) for each in names], await etcd.grant(KEEP_SECONDS))
+
+
+async def read_deleted(etcd: Etcd, keys: Keys) -> tuple[str, ...]:
+    """Return the addresses. Those from a backup do not count, because they may have been reused."""
+    records, _ = await etcd.range(keys.deleted_addresses)
+    current = str(etcd.history).encode()
+    return tuple(each.key.removeprefix(keys.deleted_addresses) for each in records if each.value == current)

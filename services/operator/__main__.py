@@ -20,8 +20,7 @@ from cilia.store.replica.service import Replica
 from cilia.table.publisher import TablePublisher
 from services.operator.cache import OperatorCache
 from services.operator.certificates import Certificates
-from services.operator.checker import ClusterChecker
-from services.operator.compaction import CompactionMonitor
+from services.operator.checker import ClusterChecker, CompactionMonitor
 from services.operator.config import Config
 
 

@@ -7,8 +7,10 @@ import asyncio
 import logging
 import time
 from collections.abc import Awaitable, Callable, Mapping
+from dataclasses import dataclass
 from math import inf
 from typing import Any, Final
+from weakref import WeakKeyDictionary
 
 import msgspec
 from nats.aio.msg import Msg
@@ -17,7 +19,6 @@ from cilia.bus import Bus
 from cilia.bus.payload import patience_of
 from cilia.bus.rpc.decoding import RequestDecoder
 from cilia.bus.rpc.decoding import decode_problem as decode_problem
-from cilia.bus.rpc.served import ServedCall, served_calls
 from cilia.bus.rpc.stalls import StallDetector
 from cilia.contracts.ids import NodeName
 from cilia.contracts.messages import Message, NodeMessage, Problem, ProblemCode, Reply, SignedMessage
@@ -48,6 +49,38 @@ _ERROR_NUMBERS: Final = {
     ProblemCode.UNAVAILABLE: 503,
     ProblemCode.EXHAUSTED: 507,
 }
+
+
+# Records the calls that each connection serves, with their counters, for service discovery.
+
+
+@dataclass(slots=True, eq=False)
+class ServedCall:
+    """One subscription to the requests of a call."""
+
+    name: str
+    subject: str
+    queue: str
+    requests: int = 0
+    errors: int = 0
+    last_error: str = ""
+    processing_ns: int = 0
+
+    def count(self, problem: Problem | None, processing_ns: int = 0) -> None:
+        """Count a request that was answered."""
+        self.requests += 1
+        self.processing_ns += processing_ns
+        if problem is not None:
+            self.errors += 1
+            self.last_error = problem.code.value
+
+
+_served: "WeakKeyDictionary[Bus, set[ServedCall]]" = WeakKeyDictionary()
+
+
+def served_calls(bus: Bus) -> set[ServedCall]:
+    """Return the calls that a connection serves now. :mod:`~.calls` maintains the set."""
+    return _served.setdefault(bus, set())
 
 
 async def serve(

@@ -9,7 +9,7 @@ from nats.aio.msg import Msg
 
 from cilia import __version__
 from cilia.bus import Bus
-from cilia.bus.rpc.served import ServedCall, served_calls
+from cilia.bus.rpc.calls import ServedCall, served_calls
 from cilia.contracts.discovery import (
     DiscoveredCall,
     DiscoveredCallStats,

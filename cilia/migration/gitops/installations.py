@@ -11,7 +11,7 @@ from cilia.contracts.names import is_label
 from cilia.manifests.documents import Field, Value
 from cilia.migration.fields import child, is_object, list_at, mapping_at, source_of, text_at, with_value
 from cilia.migration.gitops.deployment import argo_sources, argo_spec
-from cilia.migration.gitops.generators import find_generated_file
+from cilia.migration.gitops.kustomize import find_generated_file
 from cilia.migration.gitops.repository import Reader, join
 from cilia.migration.values.flags import HELM_KEYS
 from cilia.migration.values.given import Installation

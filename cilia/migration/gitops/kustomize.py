@@ -26,7 +26,6 @@ from cilia.migration.fields import (
     with_metadata,
     with_value,
 )
-from cilia.migration.gitops.generators import find_generated_file, generate_config_map
 from cilia.migration.gitops.repository import MANIFEST_SUFFIXES, UNSEARCHED, NotRendered, Reader, join
 
 MAX_LEVELS: Final = 2000
@@ -57,6 +56,7 @@ _OF_CHART: Final = (
     ("Service", "cilium-ingress"),
 )
 """The objects of Cilium's chart that configure the network."""
+_KEY_RE: Final = re.compile(r"[\w.-]+")
 
 
 @dataclass(slots=True)
@@ -267,3 +267,39 @@ def _write(value: Value | Mapping[str, object]) -> str:
 def _may_match(pattern: str, text: str) -> bool:
     """Return False only if a target's name certainly differs. It may be a regular expression."""
     return pattern == text or not re.fullmatch(r"[\w-]+", pattern)
+
+
+# Builds the ConfigMaps and Secrets that a kustomization generates.
+
+
+def generate_config_map(at: Field, reader: Reader) -> Field:
+    """Return the ConfigMap of an entry of ``configMapGenerator``, without a hash in its name."""
+    data: dict[str, Value] = {}
+    for each in filter(text_at, (*list_at(at, "envs"), child(at, "env"))):
+        lines = map(str.lstrip, (reader.text(each, text_at(each)) or "").splitlines())
+        data |= (line.partition("=")[::2] for line in lines if line and not line.startswith("#"))
+    for each in list_at(at, "literals"):
+        key, _, value = text_at(each).partition("=")
+        data[key] = value[1:-1] if value[:1] + value[-1:] in ('""', "''") else value
+    for each in list_at(at, "files"):
+        key, _, path = text_at(each).rpartition("=")
+        if (text := reader.text(each, path)) is not None:
+            data[key or os.path.basename(path)] = text
+    for key in [each for each in data if not _KEY_RE.fullmatch(each)]:
+        reader.fail(source_of(at), "a key of the ConfigMap has characters other than letters, digits and -._")
+        del data[key]
+    metadata: dict[str, Value] = {key: text_at(at, key) for key in ("name", "namespace")}
+    return with_value(at, {"apiVersion": "v1", "kind": "ConfigMap", "metadata": metadata, "data": data})
+
+
+def find_generated_file(config_map: Field, key: str, reader: Reader) -> str:
+    """Return the file from which a ConfigMap's key is generated, or the empty string."""
+    source = config_map.document.source
+    documents = reader.documents(source) if config_map.path.startswith("configMapGenerator[") else []
+    for entry in (
+        each for at in documents for each in list_at(at, "configMapGenerator") if each.path == config_map.path
+    ):
+        for name, _, path in (text_at(each).rpartition("=") for each in list_at(entry, "files")):
+            if (name or os.path.basename(path)) == key:
+                return join(os.path.dirname(source), path)
+    return ""

@@ -3,6 +3,7 @@
 import re
 from collections.abc import Callable, Sequence
 from functools import partial
+from math import ceil
 from typing import Final
 
 from cilia.contracts.label_selectors import LabelSelector
@@ -11,11 +12,8 @@ from cilia.manifests.documents import Field, Value
 from cilia.migration.parsed import parse_valid
 from cilia.migration.values.addresses import convert_addresses
 from cilia.migration.values.conversion import Conversion
-from cilia.migration.values.dns import convert_dns, read_seconds
-from cilia.migration.values.dynamic_export import convert_dynamic_export
 from cilia.migration.values.explain import explain
-from cilia.migration.values.flow_export import convert_flow_export
-from cilia.migration.values.flow_metrics import convert_flow_metrics
+from cilia.migration.values.flow_export import convert_dynamic_export, convert_flow_export
 from cilia.migration.values.gateways import convert_gateways
 from cilia.migration.values.given import Installation
 from cilia.migration.values.implied import (
@@ -25,7 +23,7 @@ from cilia.migration.values.implied import (
     convert_redirects,
     convert_secrets,
 )
-from cilia.migration.values.metrics_tls import convert_metrics_tls
+from cilia.migration.values.metrics import convert_flow_metrics, convert_metrics_tls
 from cilia.migration.values.pods import convert_pods
 from cilia.migration.values.readers import boolean, label_rules, matching, number, one_of, read_list
 from cilia.model.allocation.node_ipam import MAX_NODE_ADDRESSES
@@ -88,6 +86,10 @@ _NODES_TEXT: Final = "control-plane nodes encrypt too; the TCP ports of NATS, et
 KEYS: Final = tuple(f"operator.unmanagedPodWatcher.{name}" for name in ("restart", "intervalSeconds", "selector"))
 CILIUM_SELECTOR: Final = "k8s-app=kube-dns"
 MAX_SECONDS: Final = 86_400
+DEFAULT_GRACE_SECONDS: Final = 60
+MAX_GRACE_SECONDS: Final = 604_800
+_UNITS: Final = {"h": 3600, "ms": 0.001, "m": 60, "s": 1}
+_DURATION_PART: Final = r"(\d{1,9}(?:\.\d+)?)(h|ms|m|s)"
 
 
 def convert(installation: Installation, objects: Sequence[Field] = (), pod_networks: Sequence[str] = ()) -> Conversion:
@@ -295,3 +297,28 @@ def _read_interval(value: Value) -> int:
 def _read_selector(value: Value) -> str:
     LabelSelector.parse(str(value))
     return str(value)
+
+
+# Converts the options of Cilium's DNS proxy to the agent's settings ``dns.*``.
+
+
+def convert_dns(to: Conversion) -> None:
+    """Convert the response to denied queries, and the options that extend an address's lifetime."""
+    key = "dnsProxy.dnsRejectResponseCode"
+    if code := to.read(key, one_of("refused", "nameerror"), ""):
+        to.write("agent.settings.dns.denial", "refused" if code == "refused" else "nxdomain", key)
+    readers = {"dnsProxy.minTtl": number(0, 1 << 31), "dnsProxy.idleConnectionGracePeriod": read_seconds}
+    given = {key: to.read(key, reader, 0) for key, reader in readers.items()}
+    grace = min(max(DEFAULT_GRACE_SECONDS, *given.values()), MAX_GRACE_SECONDS)
+    if grace != DEFAULT_GRACE_SECONDS:
+        to.write("agent.settings.dns.grace_seconds", grace)
+    detail = f"an address allows new connections for its TTL plus dns.grace_seconds ({grace}), and while it is in use"
+    for key in filter(given.get, given):
+        to.report(key, Support.DIFFERENT, detail)
+    to.accept(detail, *given)
+
+
+def read_seconds(value: Value) -> int:
+    """Return a Go duration in whole seconds, rounded up."""
+    text = matching(rf"0|({_DURATION_PART})+", "a duration, such as 1m30s")(value)
+    return ceil(sum(float(amount) * _UNITS[unit] for amount, unit in re.findall(_DURATION_PART, text)))

@@ -11,8 +11,8 @@ from typing import Final
 from cilia.contracts.migration import Support
 from cilia.manifests.documents import Field
 from cilia.migration.fields import child, list_at, subject_of, text_at
+from cilia.migration.values.addresses import AGENT_CONFIG, AGENT_SWITCH
 from cilia.migration.values.conversion import Conversion
-from cilia.migration.values.masquerade import AGENT_CONFIG, AGENT_SWITCH
 from cilia.migration.values.readers import any_networks, boolean
 from cilia.migration.workloads import list_pods
 from cilia.model.policy.language.parse import ParsedPolicy

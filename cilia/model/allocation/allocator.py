@@ -23,8 +23,8 @@ from cilia.model.allocation.catalog import BalancerPool, pool_with, service_of
 from cilia.model.allocation.draft import Draft
 from cilia.model.allocation.errors import BadObject, NoCapacity, ValueTaken
 from cilia.model.allocation.index import assign
+from cilia.model.allocation.pools import sharing_of
 from cilia.model.allocation.records import IDS, NODES, Allocation, Claim
-from cilia.model.allocation.sharing import sharing_of
 from cilia.runtime.concurrency.time_slice import Steps
 from cilia.runtime.net.spans import Span, family_of, ip_to_int
 

@@ -14,8 +14,7 @@ from cilia.model.gateway.inputs import INGRESS_CONTROLLER, Changes, GatewaySetti
 from cilia.model.gateway.objects import GROUP, GatewayObject
 from cilia.model.gateway.resolution.backends import report_policy, services_of
 from cilia.model.gateway.resolution.gateways import report_class, resolve_gateway
-from cilia.model.gateway.resolution.ingress_gateways import choose_owner, place_ingress
-from cilia.model.gateway.resolution.ingress_routes import resolve_ingress
+from cilia.model.gateway.resolution.ingress import choose_owner, place_ingress, resolve_ingress
 from cilia.model.gateway.resolution.routes import resolve_route
 from cilia.model.gateway.resolution.state import Stage, State
 from cilia.model.gateway.resolution.status import index_report, report_owner

@@ -20,11 +20,11 @@ from cilia.store.kvstore.errors import TOO_LARGE, Compacted, KvstoreRefused, Lea
 from cilia.store.kvstore.group_commit import GroupCommit
 from cilia.store.kvstore.history import Restored
 from cilia.store.kvstore.limits import Limits
+from cilia.store.kvstore.listing import RangeWindow
 from cilia.store.kvstore.members import query_members
 from cilia.store.kvstore.operations import Op, Record, Txn, TxnResult, absent, delete, delete_prefix, prefix_end, put
 from cilia.store.kvstore.schema import message
 from cilia.store.kvstore.watch import Batch, watch, watch_once
-from cilia.store.kvstore.window import RangeWindow
 
 log = logging.getLogger(__name__)
 

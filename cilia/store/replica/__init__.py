@@ -4,13 +4,10 @@ Each replica of a component watches etcd and caches the state in memory. The rep
 leader publishes the state. The package has these modules:
 
 - ``config`` defines the settings that these components share.
-- ``resources`` opens a replica's connections at startup, and closes them at shutdown.
+- ``resources`` opens a replica's connections at startup, checks them, and closes them at shutdown.
 - ``mirror`` watches etcd, and recovers when etcd is restored from a backup.
 - ``live_rows`` writes live state, such as nodes and endpoints, back to etcd after a restore.
-- ``restore_lock`` ensures that only one replica at a time writes that state back.
 - ``witnesses`` asks agents whether that state is current.
-- ``health_checks`` checks the replica's connections to etcd and NATS.
-- ``withdrawal`` leaves the requests to the other replicas while etcd does not respond.
 - ``informer`` applies each change in etcd to the cache and to the published tables.
 - ``cache`` defines the interface that a component's cache must implement.
 - ``unreadable`` skips etcd values that this release cannot decode.

@@ -38,9 +38,8 @@ from cilia.runtime.process.lifecycle import Loop, supervise
 from cilia.store.kvstore.election import always_eligible
 from cilia.store.replica.barrier import Recovering
 from cilia.store.replica.config import PER_REPLICA_SETTINGS
-from cilia.store.replica.health_checks import HealthChecks
 from cilia.store.replica.leadership import publish_while_elected, run_while_elected
-from cilia.store.replica.resources import Resources
+from cilia.store.replica.resources import HealthChecks, Resources
 from cilia.store.replica.saving import SaveWaiter
 from cilia.store.replica.unreadable import Unreadable, register_unreadable
 from cilia.table.beacons import IDLE_BEACON_SECONDS

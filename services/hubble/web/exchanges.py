@@ -1,11 +1,11 @@
-"""Merges the flows of one HTTP request, TLS hello or DNS lookup into one row. No I/O.
+"""Merges the flows of one HTTP request, TLS hello or DNS lookup into one row, and counts errors.
 
 Such an *exchange* has a request and a response at each side that inspects it, and the verdicts of
 its connection. Flows carry no request ID, but a response's time minus its latency is the time of
 its request. The two sides are paired by their addresses, their content and the closest time.
 """
 
-from collections import OrderedDict, deque
+from collections import Counter, OrderedDict, defaultdict, deque
 from dataclasses import dataclass, field
 from typing import Final
 
@@ -15,6 +15,7 @@ from cilia.client.flows.descriptions import rcode_name
 from cilia.contracts.direction import Direction
 from cilia.contracts.flow_events import DNS, HTTP, TLS, Flow
 from cilia.flows.selection import swap_ends
+from cilia.flows.traffic import Pair
 from cilia.model.dns.message import Rcode
 from services.hubble.web.connections import (
     MAX_CONNECTIONS,
@@ -27,13 +28,20 @@ from services.hubble.web.connections import (
     merge_reports,
     route_of,
 )
-from services.hubble.web.error_rates import Sample
-from services.hubble.web.messages import Request, Result
+from services.hubble.web.links import MAX_LINKS
+from services.hubble.web.messages import ErrorRate, Request, Result
 
 MAX_SKEW_NS: Final = 3 * 10**9
 """Maximum difference between the times at which two reports of an exchange start."""
 MAX_CANDIDATES: Final = 128
 """Number of a route's latest exchanges that a flow can be paired with."""
+PERIOD_NS: Final = 10 * 10**9
+PERIODS: Final = 6
+"""Number of finished periods that count, besides the current period."""
+_ERRORS: Final = (Result.CLIENT_ERROR, Result.SERVER_ERROR, Result.DENIED)
+
+Sample = tuple[int, Pair, Result]
+"""A request's Unix time in ns, its workloads and its result."""
 
 
 @dataclass(slots=True)
@@ -183,3 +191,37 @@ def _content_of(flow: Flow) -> tuple[str, ...]:
     if http := flow.http:
         return (TLS, http.server_name) if http.layer == TLS else (HTTP, http.method, http.path)
     return (DNS, flow.dns.qtype, flow.dns.query) if flow.dns else ()
+
+
+class ErrorRates:
+    """Results by period. An unanswered request does not count, because it may still be open.
+
+    Args:
+        has_totals: The samples include the successful requests.
+    """
+
+    def __init__(self, *, has_totals: bool) -> None:
+        self._has_totals = has_totals
+        self._periods = defaultdict[int, Counter[tuple[Pair, Result]]](Counter)
+
+    def replace(self, old: Sample | None, new: Sample | None) -> None:
+        """Count a request's result instead of the result that was counted for it before."""
+        for sample, change in ((old, -1), (new, 1)):
+            if sample and sample[2] is not Result.UNANSWERED:
+                counts = self._periods[sample[0] // PERIOD_NS]
+                if sample[1:] in counts or len(counts) < MAX_LINKS:
+                    counts[sample[1:]] += change
+
+    def recent(self, now_ns: int) -> list[ErrorRate]:
+        """Forget the periods that are too old at a Unix time, and sum up the others."""
+        pairs = defaultdict[Pair, Counter[Result]](Counter)
+        for period in [*self._periods]:
+            if period < now_ns // PERIOD_NS - PERIODS:
+                del self._periods[period]
+                continue
+            for (pair, result), count in (+self._periods[period]).items():
+                pairs[pair][result] += count
+        return [
+            ErrorRate(*pair, counts.total() * self._has_totals, *(counts[each] for each in _ERRORS))
+            for pair, counts in pairs.items()
+        ]

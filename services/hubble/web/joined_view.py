@@ -24,8 +24,7 @@ from services.hubble.web.connections import (
     is_attempt,
     merge_reports,
 )
-from services.hubble.web.error_rates import ErrorRates
-from services.hubble.web.exchanges import Exchange, Exchanges
+from services.hubble.web.exchanges import ErrorRates, Exchange, Exchanges
 from services.hubble.web.messages import Row, Update
 from services.hubble.web.rows import row_of
 from services.hubble.web.selection import FlowSelection

@@ -15,13 +15,13 @@ from cilia.contracts.mesh import cluster_of
 from cilia.contracts.messages import Problem, ProblemCode
 from cilia.contracts.tables import Node, WireguardKey
 from cilia.runtime.errors import Refused, TooContended
-from services.ipam.deleted_addresses import read_deleted
 from services.ipam.encryption import steps
 from services.ipam.encryption.recovery import Recovery
 from services.ipam.encryption.settings import Settings
 from services.ipam.encryption.store import PlanStore, UnreadablePlan
 from services.ipam.errors import BadField
 from services.ipam.grants import ATTEMPTS, BlockAllocator
+from services.ipam.removal import read_deleted
 
 
 @dataclass(frozen=True, slots=True)

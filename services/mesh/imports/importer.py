@@ -20,14 +20,12 @@ from cilia.contracts.mesh_service import RemoteReport
 from cilia.contracts.tables import Node
 from cilia.runtime.process.lifecycle import supervise
 from services.mesh.config import Config
-from services.mesh.imports.admission import Admission, Rows
+from services.mesh.imports.admission import Admission, NodeAddresses, Rows
 from services.mesh.imports.bounds import ImportBounds
 from services.mesh.imports.dial import Dial, Dialler
-from services.mesh.imports.follower import ExportWatcher, WatchStatus
-from services.mesh.imports.inbox import Inbox
+from services.mesh.imports.follower import ExportWatcher, Inbox, WatchStatus
 from services.mesh.imports.locator import Locator
 from services.mesh.imports.metrics import Counters
-from services.mesh.imports.node_addresses import NodeAddresses
 from services.mesh.imports.quota import READ_RATE_FACTOR, Quota, TokenBucket, max_held_bytes
 from services.mesh.imports.remote_gateways import RemoteGateways
 from services.mesh.imports.rows import Kind, as_exported, kind_of, unknown_pod_identity

@@ -23,12 +23,12 @@ from cilia.store.kvstore import Compare, Etcd, Txn, absent, unchanged
 from cilia.store.replica.vault import Vault
 from services.mesh.cache import Connection, MeshCache
 from services.mesh.config import Config
+from services.mesh.imports.admission import NodeAddresses
 from services.mesh.imports.bounds import ImportBounds
 from services.mesh.imports.dial import Dial, Dialler
 from services.mesh.imports.importer import Importer, SharedResources
 from services.mesh.imports.metrics import Counters, register_import_metrics
 from services.mesh.imports.networks import parse_canonical_ip
-from services.mesh.imports.node_addresses import NodeAddresses
 from services.mesh.imports.remote_gateways import RemoteGateways
 from services.mesh.imports.store import Store
 from services.mesh.removal import imported_prefixes, remove_remote

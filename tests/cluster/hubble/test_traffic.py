@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from cilia.cli.commands.top.command import TrafficFrame
+from cilia.cli.commands.top import TrafficFrame
 from cilia.cli.localcluster.cluster import LocalCluster
 from cilia.cli.localcluster.layout import netns_path
 from cilia.cli.localcluster.pod import Pod

@@ -9,7 +9,7 @@ from cilia.contracts.kinds import KINDS, OWNERS, Kind
 from services.kubernetes.imports import owners
 from tools.reference.kinds import CHART_FILE, render_chart_file
 
-RELEASED = {0: 15}
+RELEASED = {0: 15, 1: 15, 2: 1, 3: 1}
 """Edition -> its number of kinds. A released edition cannot gain a kind."""
 
 

@@ -12,9 +12,8 @@ from cilia.runtime.errors import BadConfig, BadInput
 from cilia.runtime.process.hosting import open_stop_event, report_started
 from laboratory.wait import wait_until
 from services.control_plane.__main__ import CombinedMetrics, find_problems, run
-from services.control_plane.config import Config
 from services.control_plane.runner import Runner
-from services.control_plane.settings import Component
+from services.control_plane.settings import Component, Config
 
 log = logging.getLogger(__name__)
 

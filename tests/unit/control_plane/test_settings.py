@@ -5,8 +5,7 @@ import shlex
 import pytest
 
 from cilia.runtime.errors import Failure
-from services.control_plane.config import REQUIRED
-from services.control_plane.settings import read_plan
+from services.control_plane.settings import REQUIRED, read_plan
 from tools.tree import ROOT
 
 

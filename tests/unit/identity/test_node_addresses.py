@@ -29,7 +29,7 @@ from services.identity.backfill import Backfill
 from services.identity.cache import API_SERVICE, IdentityCache
 from services.identity.config import Config
 from services.identity.gc import GCCounters, IdentityGC
-from services.identity.restore_rows import rows_to_restore
+from services.identity.recovery import rows_to_restore
 from tests.fakes.clock import end, in_fake_time
 from tests.fakes.etcd import FakeEtcd
 from tests.unit.model.policy.language.mistakes import cnp

@@ -17,7 +17,7 @@ from cilia.contracts.tables import Endpoint, EndpointKey, IdentityRow, PodAddres
 from cilia.runtime.errors import Refused
 from services.identity.address_history import AddressHistory
 from services.identity.cache import IdentityCache
-from services.identity.restore_rows import rows_to_restore
+from services.identity.recovery import rows_to_restore
 from tests.fakes.clock import in_fake_time
 from tests.unit.identity.test_requests import KEYS, service
 

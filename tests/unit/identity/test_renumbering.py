@@ -17,8 +17,8 @@ from cilia.runtime.errors import BadConfig, Refused, Unavailable
 from cilia.store.kvstore import put
 from cilia.store.replica.live_rows import restore_rows
 from services.identity.numbering import store_numbering
+from services.identity.recovery import rows_to_restore
 from services.identity.renumbering import Renumbering
-from services.identity.restore_rows import rows_to_restore
 from tests.fakes.clock import end, in_fake_time, settle
 from tests.fakes.etcd import FakeEtcd
 from tests.unit.agent.scripted_bus import ScriptedBus

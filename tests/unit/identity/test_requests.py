@@ -25,8 +25,8 @@ from cilia.store.replica.unreadable import Unreadable
 from services.identity.address_labels import is_remote_node_labels, node_labels, prefix_labels, prefix_of
 from services.identity.allocator import Allocator
 from services.identity.cache import IdentityCache
+from services.identity.recovery import rows_to_restore
 from services.identity.requests import Requests
-from services.identity.restore_rows import rows_to_restore
 from tests.fakes.clock import in_fake_time
 from tests.fakes.etcd import FakeEtcd
 

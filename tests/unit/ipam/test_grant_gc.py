@@ -4,7 +4,7 @@ import msgspec
 
 from cilia.contracts.ids import NodeName
 from cilia.contracts.keys import Keys
-from services.ipam.grant_gc import KEEP_SECONDS, LastGrantGc
+from services.ipam.orphans import KEEP_SECONDS, LastGrantGc
 from tests.fakes.clock import in_fake_time
 from tests.unit.ipam.test_grants import N1, N2, Replica, cluster, request
 

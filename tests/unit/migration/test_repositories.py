@@ -8,7 +8,7 @@ import pytest
 import yaml
 
 from cilia.cli.commands.cli import main
-from cilia.cli.commands.migrate.disk import LocalDisk
+from cilia.cli.commands.migrate.check import LocalDisk
 from cilia.contracts.migration import MigrationReport
 from tests.unit.cli.commands.test_migrate_check import Check, failing
 

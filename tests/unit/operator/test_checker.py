@@ -10,8 +10,7 @@ from cilia.contracts.tables import Finding, PolicyObject, Pool
 from cilia.store.replica.leadership import leader_fence
 from services.operator.cache import OperatorCache
 from services.operator.certificates import Certificates
-from services.operator.checker import ClusterChecker, RowChecks
-from services.operator.compaction import CompactionMonitor
+from services.operator.checker import ClusterChecker, CompactionMonitor, RowChecks
 from services.operator.config import Config
 from tests.fakes.etcd import FakeEtcd
 from tests.unit.agent.scripted_bus import ScriptedBus

@@ -7,7 +7,7 @@ import pytest
 
 from cilia.store.kvstore import Etcd, EtcdConfig, connect_kvstore
 from laboratory.programs.servers import start_etcd
-from services.operator.compaction import CompactionMonitor
+from services.operator.checker import CompactionMonitor
 
 MAX_SECONDS = 100
 

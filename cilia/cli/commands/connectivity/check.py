@@ -1,27 +1,38 @@
 """Runs the connectivity test: creates test pods and policies, and collects drop reports."""
 
 import asyncio
+import json
 import secrets
 from collections import deque
-from collections.abc import AsyncIterator, Awaitable, Iterator, Sequence
+from collections.abc import AsyncIterator, Awaitable, Collection, Iterator, Sequence
 from contextlib import asynccontextmanager, contextmanager, suppress
 from dataclasses import dataclass
 from typing import Final, TypeVar
 
 from cilia.cli.commands.connectivity.evaluation import find_drop, find_problem, is_refusal
-from cilia.cli.commands.connectivity.paths import Peer, ProbePath, ProbeService, Role, find_paths, find_service_paths
-from cilia.cli.commands.connectivity.services import NODE_LABEL, create_services, delete_services
+from cilia.cli.commands.connectivity.paths import (
+    WEB_PORT,
+    Peer,
+    ProbePath,
+    ProbeService,
+    Role,
+    find_paths,
+    find_service_paths,
+)
 from cilia.cli.commands.connectivity.steps import STEPS, Step
 from cilia.cli.commands.output import inform
 from cilia.cli.commands.policy.changes import await_realised, keys_of
+from cilia.cli.commands.policy.files import join_documents
 from cilia.client.session import Session
 from cilia.contracts import probes
 from cilia.contracts.explanations import POLICY_EXPLAIN, Explained, ExplainFlow, PeerSelector
 from cilia.contracts.flow_events import Flow, FlowFilter, FlowVerdict, ObserveFlows, PeerFilter
 from cilia.contracts.ids import NodeName
+from cilia.contracts.loadbalancer import LOADBALANCER_APPLY, LOADBALANCER_DELETE, ApplyServices, DeleteServices
 from cilia.contracts.policies import POLICY_APPLY, POLICY_DELETE, ApplyPolicies, DeletePolicies
 from cilia.contracts.probes import Attempt, Attempted, CloseProbes, OpenProbe, Probe
 from cilia.contracts.realisation import Realised
+from cilia.contracts.service_objects import ServiceSpec
 from cilia.contracts.services import SERVICES
 from cilia.contracts.tables import POLICIES, Node
 from cilia.flows.relay.live import in_background
@@ -45,6 +56,9 @@ PROXY_START_SECONDS: Final = 60.0
 """Timeout for a policy that makes the nodes start the DNS proxy or Envoy."""
 MAX_REPORTS: Final = 10_000
 _NOT_TRIED: Final = Attempted(False)
+NODE_LABEL: Final = "test-node"
+"""Label with the name of a server's node, so that each Service selects one server."""
+WAIT_SECONDS: Final = 15.0
 
 
 class PolicyNotEnforced(Failure):
@@ -298,3 +312,49 @@ def _warn_on_failure(consequence: str) -> Iterator[None]:
         yield
     except (Refused, Unavailable) as error:
         inform(f"{consequence}: {error}")
+
+
+# Creates temporary Services for the server pods of ``cilia connectivity test``.
+
+
+async def create_services(session: Session, namespace: str, pods: Sequence[Peer]) -> list[ProbeService]:
+    """Give each server a NodePort Service of its own, and wait until the nodes have them.
+
+    A node that does not have them in time is no error here: its connections fail in the test.
+
+    Raises:
+        Refused, Unavailable: The loadbalancer service refused them, or does not respond.
+    """
+    servers = {f"server-{number}": pod for number, pod in enumerate(pods) if pod.role is Role.SERVER}
+    text = join_documents(_build_manifest(name, server) for name, server in servers.items())
+    request = ApplyServices(text, "the connectivity test", namespace, author=session.person)
+    changed = await session.change(LOADBALANCER_APPLY, request)
+    await await_realised(session, changed.revision, WAIT_SECONDS, keys=keys_of(changed), owner="loadbalancer")
+    rows = await session.read(SERVICES)
+    if any(f"{namespace}/{name}" not in rows for name in servers):
+        raise Unavailable(
+            "loadbalancer", f"the test's Services were not published to the nodes within {WAIT_SECONDS:g} s"
+        )
+    found = ((server, rows[f"{namespace}/{name}"]) for name, server in servers.items())
+    return [ProbeService(server, row.cluster_ips, row.ports[0].node_port) for server, row in found]
+
+
+async def delete_services(session: Session, names: Collection[str]) -> None:
+    """Delete Services by ``namespace/name``.
+
+    Raises:
+        Refused, Unavailable: The loadbalancer service refused, or does not respond.
+    """
+    if names:
+        request = DeleteServices(tuple(f"{ServiceSpec.kind}/{name}" for name in names), session.person)
+        await session.change(LOADBALANCER_DELETE, request)
+
+
+def _build_manifest(name: str, server: Peer) -> str:
+    spec = {
+        "type": "NodePort",
+        "ipFamilyPolicy": "PreferDualStack",
+        "selector": {"role": Role.SERVER, NODE_LABEL: server.node},
+        "ports": [{"port": WEB_PORT[1]}],
+    }
+    return json.dumps({"apiVersion": "v1", "kind": "Service", "metadata": {"name": name}, "spec": spec})

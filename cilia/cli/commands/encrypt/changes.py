@@ -1,16 +1,23 @@
 """``cilia encrypt enable``, ``disable``, ``rotate`` and ``skip``: change WireGuard encryption."""
 
 import argparse
+from collections.abc import Sequence
+from typing import Final
 
 from cilia.cli.commands.arguments import Parsers, add_output, add_seconds, command
 from cilia.cli.commands.encrypt.leader import fetch_status, wait_for_plan
 from cilia.cli.commands.output import say, warn
-from cilia.cli.commands.session import with_session
+from cilia.cli.commands.session import try_lookup, with_session
 from cilia.client.encryption import describe_plan
 from cilia.client.session import Session
 from cilia.contracts.encryption import IPAM_ENCRYPTION_CHANGE, ChangeEncryption, Phase, Plan
-from cilia.runtime.errors import Refused
+from cilia.contracts.tables import POLICIES, PolicyObject, policy_name
+from cilia.model.policy.stored.recovery import load_policy
+from cilia.runtime.errors import Failure, Refused, Unavailable
 from cilia.runtime.text.lists import join_few
+
+_DISABLE_WARNING: Final = "without encryption, their rules with authentication allow no traffic between nodes"
+_MAX_NAMES: Final = 20
 
 
 def add_subcommands(subcommands: Parsers) -> None:
@@ -61,7 +68,7 @@ async def enable(arguments: argparse.Namespace, session: Session) -> None:
 
 async def disable(arguments: argparse.Namespace, session: Session) -> None:
     """Turn encryption off, unless policies depend on it."""
-    from cilia.cli.commands.encrypt.authentication import check_policies  # imports the policy language
+    from cilia.cli.commands.encrypt.changes import check_policies  # imports the policy language
 
     if await _current_target(session) is not Phase.OFF:
         await check_policies(session, force=arguments.force)
@@ -106,3 +113,45 @@ async def _print_result(arguments: argparse.Namespace, session: Session, plan: P
         say(f"{outcome}encryption is {describe_plan(plan)}")
     else:
         say("change requested; 'cilia encrypt status' shows its progress")
+
+
+# Finds the policies that require authentication, before ``cilia encrypt disable`` proceeds.
+#
+# Without encryption, rules that require authentication allow no traffic between nodes.
+
+
+class AuthenticationRequired(Failure):
+    """Disabling encryption would block traffic that policies allow."""
+
+    def __init__(self, names: Sequence[str]) -> None:
+        more = f" and {len(names) - _MAX_NAMES:,} more" if len(names) > _MAX_NAMES else ""
+        super().__init__(
+            f"encryption stays on, because policies require authentication: {', '.join(names[:_MAX_NAMES])}{more}; "
+            f"{_DISABLE_WARNING}. Change these policies, or use --force"
+        )
+
+
+async def check_policies(session: Session, *, force: bool) -> None:
+    """Check that no policy requires authentication. With ``force``, only print a warning.
+
+    Raises:
+        AuthenticationRequired, Unavailable: A policy requires it, or the policies cannot be read.
+    """
+    reading = session.read(POLICIES)
+    try:
+        rows = (await try_lookup("the policies", reading) or {}) if force else await reading
+    except Unavailable as error:
+        reason = f"failed to check whether policies require authentication ({error.reason}); --force skips the check"
+        raise Unavailable(error.who, reason) from error
+    if names := sorted(policy_name(key) for key, row in rows.items() if _requires_authentication(row)):
+        if not force:
+            raise AuthenticationRequired(names)
+        warn(f"policies require authentication: {join_few(names)}; {_DISABLE_WARNING}")
+
+
+def _requires_authentication(row: PolicyObject) -> bool:
+    if '"authentication"' not in row.document:  # avoids parsing thousands of policies
+        return False
+    policy = load_policy(row).policy
+    rules = (rule for spec in policy.specs for rule in spec.enforced.rules)
+    return not policy.shadow and any(rule.requires_authentication for rule in rules)

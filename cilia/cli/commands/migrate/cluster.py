@@ -11,7 +11,7 @@ from cilia.manifests.documents import Document, Field
 from cilia.migration.fields import list_at, text_at, walk
 from cilia.migration.gateways import is_gateway_object
 from cilia.migration.report import Cluster
-from cilia.migration.values.dynamic_export import CONFIG_MAP_KEY
+from cilia.migration.values.flow_export import CONFIG_MAP_KEY
 from cilia.migration.values.rendered import read_rendered
 
 SOURCE: Final = "cluster"

@@ -5,6 +5,7 @@ import asyncio
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from difflib import unified_diff
 from types import MappingProxyType
+from typing import Final
 
 from msgspec.structs import replace
 
@@ -12,11 +13,13 @@ from cilia.cli.commands.arguments import add_dry_run, add_output, add_seconds
 from cilia.cli.commands.output import inform, warn
 from cilia.cli.commands.policy.files import join_documents
 from cilia.cli.commands.policy.host_check import add_host_options, check_hosts
+from cilia.cli.commands.policy.recorded import read_recorded, with_live_state
 from cilia.cli.commands.session import try_lookup
 from cilia.client.data import dump_yaml
 from cilia.client.formatting import count, format_time
 from cilia.client.session import Session
 from cilia.contracts import policies
+from cilia.contracts.flows import RECORDER_FLOWS, ListFlows
 from cilia.contracts.ids import NodeName, Revision
 from cilia.contracts.inspection import POLICY_IDLE, Condition, InspectPolicies
 from cilia.contracts.loadbalancer import ServicesChanged
@@ -25,9 +28,11 @@ from cilia.contracts.policies import ApplyPolicies, ChangeAction, NodeForecast, 
 from cilia.contracts.realisation import POLICY_WAIT, Realised, WaitRealised
 from cilia.contracts.tables import PolicyObject, Staleness, policy_name
 from cilia.manifests.documents import describe_enforced_part
-from cilia.model.policy.stored.recovery import decode_document
+from cilia.model.policy.observed.comparison import PARTLY_DENIED, FlowChange, PolicyDiff
+from cilia.model.policy.observed.record import BadFlows
+from cilia.model.policy.stored.recovery import decode_document, load_policy
 from cilia.runtime.diagnostics.metrics import percentile
-from cilia.runtime.errors import Unavailable
+from cilia.runtime.errors import Refused, Unavailable
 from cilia.runtime.text.lists import join_few
 
 SHOWN_NODES = 5
@@ -36,6 +41,7 @@ PROGRESS_SECONDS, MAX_PROGRESS_SECONDS = 1.0, 16.0
 """Intervals at which ``--wait`` prints what it is waiting for. They double, because each request
 asks the nodes again, which takes seconds in a large cluster.
 """
+_SUBJECT: Final = "the recorded flows that the change affects"
 
 
 class ChangeReport(PoliciesChanged, frozen=True):
@@ -162,7 +168,7 @@ async def find_warnings(session: Session, changed: PoliciesChanged, *, dry: bool
     found = (*_warnings(changed.changes), *await _find_idle_policies(session, changed, dry=dry))
     if not dry:
         return found
-    from cilia.cli.commands.policy.impact import find_cuts  # only a dry run loads the policy engine
+    from cilia.cli.commands.policy.changes import find_cuts  # only a dry run loads the policy engine
 
     return (*found, *await find_cuts(session, changed.changes))
 
@@ -308,3 +314,41 @@ def diff(key: str, before: str, after: str) -> Iterator[str]:
 def as_yaml(document: str) -> str:
     """Convert a JSON document to YAML. An empty document gives an empty string."""
     return dump_yaml(decode_document(document)) if document else ""
+
+
+async def find_cuts(session: Session, changes: Sequence[PolicyChange]) -> list[str]:
+    """Return a warning about the flows that a change denies, and one about those that it resets."""
+    changes = [each for each in changes if each.action is not ChangeAction.UNCHANGED]
+    page = await try_lookup(_SUBJECT, session.call(RECORDER_FLOWS, ListFlows(limit=1))) if changes else None
+    if page is None or not (page.flows or page.next):
+        return []
+    try:
+        found = await _compare(session, changes)
+    except (BadFlows, Refused, Unavailable) as error:
+        warn(f"failed to look up {_SUBJECT}: {error}")
+        return []
+    uncertain = (
+        [] if found.is_audited else [each for each in found.uncertain if each.uncertainty.startswith(PARTLY_DENIED)]
+    )
+    effects = {
+        "deny": () if found.is_audited else found.newly_denied,
+        "reset the open connections of": found.reset,
+        "deny some node addresses in": uncertain,
+    }
+    return [f"the change would {effect} {_describe(flows)}" for effect, flows in effects.items() if flows]
+
+
+async def _compare(session: Session, changes: Sequence[PolicyChange]) -> PolicyDiff:
+    puts = []
+    for change in (each for each in changes if each.after):
+        kind, namespace, name = change.key.split("/", 2)
+        puts.append(load_policy(PolicyObject(kind, namespace, name, change.after)))
+    recorded = await read_recorded(session, quietly=True)
+    policies = [*recorded.enforced.values(), *(each.policy for each in puts)]
+    recorded = await with_live_state(session, recorded, policies)
+    return recorded.compare(puts, [each.key for each in changes if each.action is ChangeAction.DELETED])
+
+
+def _describe(flows: Sequence[FlowChange]) -> str:
+    names = dict.fromkeys(f"{each.source} -> {each.destination} {each.port}/{each.protocol}" for each in flows)
+    return f"{count(len(flows), 'recorded flow')}: {join_few(names)}; 'cilia policy diff' has the details"

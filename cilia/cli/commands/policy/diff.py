@@ -27,11 +27,10 @@ from cilia.cli.commands.policy.recorded import RecordedInput, add_flow_options, 
 from cilia.client.formatting import count, format_time
 from cilia.contracts.egress import EgressPolicy
 from cilia.contracts.tables import policy_name
-from cilia.model.policy.observed.comparison import SOME_NODES, FlowChange, PolicyDiff
+from cilia.model.policy.observed.comparison import SOME_NODES, THROUGH_GATEWAY, FlowChange, PolicyDiff
 from cilia.model.policy.observed.egress import SourceChange, compare_sources
 from cilia.model.policy.observed.families import ONE_FAMILY
 from cilia.model.policy.observed.flows import with_names
-from cilia.model.policy.observed.gateways import THROUGH_GATEWAY
 from cilia.model.policy.observed.usage import RuleUse, count_rule_usage
 from cilia.runtime.errors import BadInput, Unknown
 from cilia.runtime.text.lists import join_few

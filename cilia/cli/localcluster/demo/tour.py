@@ -4,17 +4,20 @@ import asyncio
 import shutil
 import sys
 import time
+from collections import Counter
 from pathlib import Path
+from typing import Final
 
 from cilia.cli.localcluster.cluster import LocalCluster, hubble_with_history
-from cilia.cli.localcluster.demo.balancing import show_balancing
-from cilia.cli.localcluster.demo.changes import apply_policies, change_live_policy, kill_agent
-from cilia.cli.localcluster.demo.commands import show_command
+from cilia.cli.localcluster.demo.changes import apply_policies, change_live_policy, kill_agent, try_requests
+from cilia.cli.localcluster.demo.commands import run_command, show_command
 from cilia.cli.localcluster.demo.names import allow_by_name
-from cilia.cli.localcluster.demo.requests import try_requests
 from cilia.cli.localcluster.demo.screen import Results, Style, align, print_results, print_title, say, styled
 from cilia.cli.localcluster.demo.shop import ALLOWED, HTTP, NAME, PODS, REQUESTS
 from cilia.cli.localcluster.pod import Pod
+from cilia.cli.localcluster.traffic import http_get
+
+BALANCED_REQUESTS: Final = 40
 
 
 def run_demo(*, keep: bool) -> int:
@@ -102,3 +105,26 @@ def _print_summary(surprises: list[str], figures: Results, seconds: float) -> No
     else:
         well = styled(Style.GREEN, "The demo passed")
         say(f"{well} in {seconds:.0f} s.")
+
+
+async def show_balancing(pods: dict[str, Pod]) -> list[str]:
+    """Send requests to the catalog's Service, and return the unexpected results."""
+    print_title("Create a Service: one address for the catalog's pods, under the same policy")
+    client = pods["shop/frontend-1"]
+    show_command("cilia service apply -f examples/services/catalog.yaml --wait")
+    show_command(f"cilia service trace --from {client.name} --to shop/catalog")
+    address = run_command("cilia get svc shop/catalog -o 'jsonpath={.cluster_ips[0]}' 2>/dev/null").strip()
+    surprises = await _count_responses(client, address, {"shop/catalog-1", "shop/catalog-2"})
+    show_command("cilia service mark shop/catalog catalog-1 --state maintenance --wait")
+    surprises += await _count_responses(client, address, {"shop/catalog-2"})
+    run_command("cilia service mark shop/catalog catalog-1 --state active")
+    return surprises
+
+
+async def _count_responses(client: Pod, address: str, expected: set[str]) -> list[str]:
+    responses = Counter([await http_get(client, address, HTTP) or "no backend" for _ in range(BALANCED_REQUESTS)])
+    line = f"{BALANCED_REQUESTS} requests to {address}: " + ", ".join(
+        f"{n} to {name}" for name, n in sorted(responses.items())
+    )
+    say(f"{line}\n")
+    return [] if responses.keys() == expected else [line]

@@ -29,11 +29,10 @@ from cilia.model.policy.engine.events import (
     ServiceChanged,
 )
 from cilia.model.policy.engine.host_subjects import HostSubjects
-from cilia.model.policy.engine.layer7 import Listeners
+from cilia.model.policy.engine.layer7 import Listeners, with_raw_paths
 from cilia.model.policy.engine.names import NameLists
 from cilia.model.policy.engine.options import Mode, Options
 from cilia.model.policy.engine.peer_table import PeerTable
-from cilia.model.policy.engine.raw_paths import with_raw_paths
 from cilia.model.policy.engine.rules import LabelView, Policy, Prefix, PrefixGroup, Selector, Spec
 from cilia.model.policy.engine.secret_scope import without_foreign_secrets
 from cilia.model.policy.engine.selectors import Peer, Selection

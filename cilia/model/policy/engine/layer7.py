@@ -6,11 +6,13 @@ another port's connections to a different Envoy listener.
 """
 
 from collections.abc import Collection, Iterable, Iterator, Mapping
+from dataclasses import replace
 from functools import lru_cache
 from itertools import chain, product
 from typing import Final
 
 import msgspec
+from msgspec import structs
 
 from cilia.contracts.layer7 import MAX_NAMED_PEERS, Layer7, Layer7Rule, Unmatched
 from cilia.contracts.protocols import IpProtocol
@@ -27,7 +29,7 @@ from cilia.model.policy.engine.mapstate import (
     expand_rule,
     intersect,
 )
-from cilia.model.policy.engine.rules import Policy, Spec
+from cilia.model.policy.engine.rules import Policy, Rule, Spec
 
 MAX_RULE_BYTES: Final = 200_000
 """Maximum size in bytes of all HTTP and TLS rules for one pod, peer and port. They must fit into
@@ -145,3 +147,15 @@ def authenticate_plain_allows(own: Collection[RuleEntry], any_peer: Collection[R
     for need, allow in chain(product(own_needs, own_allows + any_allows), product(any_needs, own_allows)):
         if match := intersect(need.match._replace(protocol=IpProtocol.TCP), allow.match):
             yield need._replace(match=match, layer7=None)
+
+
+# Applies the setting ``http_normalize_path`` to the rules, so that nodes and ``explain`` agree.
+
+
+def with_raw_paths(policy: Policy) -> Policy:
+    """Return a policy whose HTTP rules match paths as the client sent them."""
+
+    def mark(rule: Rule) -> Rule:
+        return replace(rule, layer7=structs.replace(rule.layer7, raw_paths=True)) if rule.layer7 else rule
+
+    return replace(policy, specs=tuple(replace(spec, rules=tuple(map(mark, spec.rules))) for spec in policy.specs))

@@ -301,7 +301,7 @@ class Spec:
 
     @property
     def has_domain_names(self) -> bool:
-        """Whether it has a tier and names. Its subjects learn from :mod:`.tier_resolvers`."""
+        """Whether it has a tier and names. Its subjects learn from :mod:`.tiers`."""
         return self.tier is not None and any(rule.fqdns for rule in self.rules)
 
     @property

@@ -10,12 +10,17 @@ from collections.abc import Iterable, Iterator
 from dataclasses import replace
 from typing import Final, NamedTuple
 
+from cilia.contracts.labels import NAMESPACE, NAMESPACE_LABELS
+from cilia.contracts.tables import DNS_PROTOCOLS
+from cilia.model.dns.resolv_conf import DNS_PORT
 from cilia.model.policy.engine.rules import (
     NAMESPACED,
     RESERVED,
     Action,
+    Clusters,
     NamedPort,
     Operator,
+    PortRange,
     Requirement,
     Rule,
     Selector,
@@ -23,12 +28,20 @@ from cilia.model.policy.engine.rules import (
     Tier,
 )
 from cilia.model.policy.engine.selectors import Peer, selects, tests_only_cluster
-from cilia.model.policy.engine.tier_resolvers import resolver_rules
 from cilia.model.policy.engine.unknown_pods import presume_denial
 
 CONTROL_PLANE_POLICY: Final = "CiliumClusterwideNetworkPolicy//cilia-control-plane"
 """The key of the policy that protects Cilia's servers. No namespaced object can have it."""
 _OPPOSITES: Final = {Operator.NOT_IN: Operator.IN, Operator.ABSENT: Operator.EXISTS}
+_PORTS: Final = tuple(PortRange(each, DNS_PORT, DNS_PORT) for each in DNS_PROTOCOLS)
+_OWN_NODE: Final = Selector((Requirement(RESERVED, "host", Operator.EXISTS),))
+_CLUSTER_DNS: Final = Selector(
+    (
+        Requirement("k8s", NAMESPACE, Operator.IN, ("kube-system",)),
+        Requirement("k8s", "k8s-app", Operator.IN, ("coredns", "kube-dns", "node-local-dns")),
+    ),
+    clusters=Clusters.LOCAL,
+)
 
 
 def select_all_nodes(labels: Selector) -> tuple[Selector, ...]:
@@ -182,3 +195,37 @@ def matches_flow(rule: Rule, subject: Peer, peer: Peer, *, protocol: int, port: 
         elif each.first <= port <= each.last:
             return True
     return rule.ports is None
+
+
+# Selects the DNS servers whose answers count for ``domainNames``.
+#
+# A server decides which addresses a name opens, so the author of a namespace must not control it.
+
+
+def resolver_rules(spec: Spec) -> Iterator[Rule]:
+    """Yield a rule for the servers that a tiered spec makes its subjects trust, if it has any."""
+    peers = [_OWN_NODE, _CLUSTER_DNS] if spec.has_domain_names else []
+    if spec.tier is Tier.ADMIN:
+        peers += (each for rule in spec.rules for each in named_resolvers(rule))
+    if peers:
+        yield Rule(True, False, tuple(dict.fromkeys(peers)), _PORTS, action=Action.LEARN)
+
+
+def accepts_dns(rule: Rule) -> bool:
+    """Return True for an egress Accept that names port 53 by itself."""
+    return rule.egress and rule.action is Action.ACCEPT and any(each in _PORTS for each in rule.ports or ())
+
+
+def named_resolvers(rule: Rule) -> list[Selector]:
+    """Return the peers that an Admin rule singles out as DNS servers."""
+    return [*filter(_is_specific, rule.peers or ())] if accepts_dns(rule) else []
+
+
+def _is_specific(peer: Selector) -> bool:
+    """Return False if any namespace can have such a server. Authors choose their pods' labels."""
+    if peer.block:
+        return peer.block.cidr.prefixlen > 0
+    return any(
+        each.source == RESERVED or (each.operator is Operator.IN and each.key.startswith(NAMESPACE_LABELS))
+        for each in peer.requirements
+    )

@@ -29,8 +29,7 @@ from cilia.model.policy.engine.rules import (
 )
 from cilia.model.policy.engine.selectors import Peer, make_peer, selects
 from cilia.model.policy.engine.tier_networks import REMOTE_NODES, with_family_peers
-from cilia.model.policy.engine.tier_resolvers import accepts_dns, named_resolvers
-from cilia.model.policy.engine.tiers import Step, matches_flow, protecting_step
+from cilia.model.policy.engine.tiers import Step, accepts_dns, matches_flow, named_resolvers, protecting_step
 from cilia.model.policy.explain.flow_ends import NOT_ALLOCATED, end_of_name
 from cilia.model.policy.explain.names import matches_any
 from cilia.model.policy.explain.packet import Packet

@@ -1,12 +1,15 @@
 """Finds the recorded flows whose verdict would differ between two sets of policies."""
 
-from collections.abc import Iterable, Mapping, Sequence
-from functools import lru_cache
+from collections import defaultdict
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+from functools import cache, lru_cache
 from typing import Final
 
 from msgspec import structs
 
 from cilia.contracts.explanations import RulePath
+from cilia.contracts.flows import RecordedPeer
+from cilia.contracts.gateway_labels import gateway_of
 from cilia.contracts.layer7 import Layer7
 from cilia.contracts.messages import Message
 from cilia.contracts.protocols import IpProtocol, protocol_name
@@ -19,12 +22,13 @@ from cilia.model.policy.observed.egress import SourceChange
 from cilia.model.policy.observed.evaluator import FlowEvaluator, is_audited
 from cilia.model.policy.observed.families import choose_family
 from cilia.model.policy.observed.flows import ObservedFlow, name_of
-from cilia.model.policy.observed.gateways import find_denied_clients
 from cilia.model.policy.observed.node_ends import NodeEnds
 from cilia.model.policy.observed.uncertainty import find_uncertainty, may_allow_more
 
 SOME_NODES: Final = "only for some node addresses"
 PARTLY_DENIED: Final = f"denied {SOME_NODES}"
+THROUGH_GATEWAY: Final = "the gateway denies its requests for"
+MAX_NAMED: Final = 3
 
 
 class FlowChange(Message, frozen=True):
@@ -240,3 +244,30 @@ def _differ(before: ProxyRules, after: ProxyRules, denies_unmatched: bool) -> bo
         if new.is_inspected and not old.is_inspected:
             return True
     return False
+
+
+def find_denied_clients(
+    flows: Sequence[ObservedFlow], before: FlowEvaluator | None, after: FlowEvaluator
+) -> Iterator[tuple[ObservedFlow, str]]:
+    """Yield the flows to a gateway that may lose some of their requests, each with the reason.
+
+    The record has a client's connection and the gateway's, but not which route joined them.
+    """
+    clients, backends = defaultdict[str, list[ObservedFlow]](list), defaultdict[str, list[ObservedFlow]](list)
+    gateway_at = cache(gateway_of)
+    for flow in (each for each in flows if each.passed and each.packet == each.packet.connection):
+        for found, end in ((clients, flow.destination), (backends, flow.source)):
+            if gateway := gateway_at(end.labels):
+                found[gateway].append(flow)
+    for gateway in sorted(clients.keys() & backends.keys()):
+        used = backends[gateway]
+        find_old, find_new = (each.index_denials(used) if each else _nothing for each in (before, after))
+        for flow in clients[gateway]:
+            if denied := find_new(flow.source) & ~find_old(flow.source):
+                names = sorted({name_of(each.destination) for at, each in enumerate(used) if denied >> at & 1})
+                more = f" and {len(names) - MAX_NAMED} more" if len(names) > MAX_NAMED else ""
+                yield flow, f"{THROUGH_GATEWAY} {', '.join(names[:MAX_NAMED])}{more}"
+
+
+def _nothing(_: RecordedPeer) -> int:
+    return 0

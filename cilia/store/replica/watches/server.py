@@ -20,9 +20,7 @@ from cilia.runtime.concurrency.notify import finishes_within
 from cilia.runtime.errors import Refused, Unavailable
 from cilia.store.replica.barrier import Recovering
 from cilia.store.replica.resources import Resources
-from cilia.store.replica.watches.cursors import Cursor, read_cursor
-from cilia.store.replica.watches.filters import ItemFilter
-from cilia.store.replica.watches.view import View
+from cilia.store.replica.watches.view import Cursor, ItemFilter, View, read_cursor
 
 MAX_WATCHES: Final = 256
 """Maximum number of open requests. They do not count towards the component's other requests."""

@@ -4,19 +4,23 @@ A page costs its own rows, and sorting the shards' names and the keys of the sha
 """
 
 import time
+from base64 import urlsafe_b64decode, urlsafe_b64encode
 from collections.abc import Awaitable, Callable, Iterable, Iterator
 from dataclasses import KW_ONLY, dataclass
+from functools import lru_cache
+from hashlib import blake2s
 from itertools import islice
-from typing import Any, Final, Generic, TypeVar
+from typing import Any, Final, Generic, TypeVar, get_args
 
 import msgspec
 from msgspec.structs import replace
 
 from cilia.contracts.calls import Call
+from cilia.contracts.label_selectors import LabelSelector
+from cilia.contracts.messages import Natural, Problem, ProblemCode
 from cilia.contracts.watches import Item, Update, Watch
 from cilia.runtime.concurrency.time_slice import TimeSlice
-from cilia.store.replica.watches.cursors import Cursor
-from cilia.store.replica.watches.filters import ItemFilter
+from cilia.runtime.errors import Refused
 from cilia.table.changelog import LOG_LIMIT
 from cilia.table.publisher import TablePublisher
 
@@ -29,6 +33,95 @@ MIN_VISITS: Final = 100
 """Number of keys that a page visits even if its time slice is used up."""
 IDLE_SECONDS: Final = 90.0
 """Time without a request after which replaced rows are no longer recorded."""
+FILTERS: Final = ("namespace", "name", "node", "labels")
+
+
+class ItemFilter:
+    """The filters of one request. A call supports the filters that are fields of its objects.
+
+    Raises:
+        Refused: The call does not support a filter, or the selector is invalid.
+    """
+
+    def __init__(self, call: Call[Watch, Any], request: Watch) -> None:
+        supported = [field for field in FILTERS if field in get_args(call.reply)[0].__struct_fields__]
+        self.values = {field: value for field in FILTERS if (value := getattr(request, field))}
+        for field, value in self.values.items():
+            if field not in supported:
+                text = f"{call.name} cannot filter by {field}, only by {', '.join(supported)}"
+                raise Refused(Problem(ProblemCode.INVALID, text, field, value))
+        self.node = request.node
+        labels = self.values.pop("labels", "")
+        try:
+            self._selects = lru_cache(LabelSelector.parse(labels).selects) if labels else None
+        except ValueError as error:
+            raise Refused(Problem(ProblemCode.INVALID, str(error), "labels", labels)) from error
+
+    def matches(self, item: Item) -> bool:
+        """Return True if an object passes all filters."""
+        return self._has_values(item) and (self._selects is None or self._selects(getattr(item, "labels", ())))
+
+    def may_have_matched(self, old: Item) -> bool:
+        """Like :meth:`matches`, for a replaced object whose identity may be gone already."""
+        return self.matches(old) if getattr(old, "labels", ()) else self._has_values(old)
+
+    def _has_values(self, item: Item) -> bool:
+        return all(getattr(item, field) == value for field, value in self.values.items())
+
+
+# The position of a client in a list or a watch. The client keeps it, as opaque text.
+
+
+class Cursor(msgspec.Struct, frozen=True, array_like=True):
+    """A position in a *pass*, which visits keys in order and sends the latest row of each.
+
+    The first pass visits all keys. Each later pass visits the keys that have changed since the
+    previous pass began, so a change between two pages is never lost.
+    """
+
+    query: str
+    """Hash of the call and its filters."""
+    server: str = ""
+    """ID of the process that sent the last reply."""
+    start: str = ""
+    """With ``seen``, a :class:`~cilia.contracts.recovery.Checkpoint`."""
+    epoch: Natural = 0
+    since: Natural = 0
+    """Sequence at which the previous pass began; 0 in the first pass."""
+    began: Natural = 0
+    """Sequence at which this pass began; 0 before its first page."""
+    seen: Natural = 0
+    """Sequence of the last reply."""
+    after: tuple[str, str] = ("", "")
+    """The last shard and key that this pass has visited."""
+
+    @property
+    def oldest(self) -> int:
+        """The sequence after which the client may lack changes."""
+        return self.since or self.began
+
+    def __str__(self) -> str:
+        return urlsafe_b64encode(msgspec.msgpack.encode(self)).decode()
+
+
+def read_cursor(call: Call[Watch, Any], request: Watch) -> Cursor:
+    """Return a request's cursor, or the start of a list if it has none.
+
+    Raises:
+        Refused: The cursor is malformed, or belongs to another call or to other filters.
+    """
+    parts = (call.component, call.name, request.namespace, request.name, request.node, request.labels)
+    query = blake2s(msgspec.json.encode(parts), digest_size=4).hexdigest()
+    if not request.cursor:
+        return Cursor(query)
+    try:
+        cursor = msgspec.msgpack.decode(urlsafe_b64decode(request.cursor), type=Cursor)
+    except (ValueError, msgspec.DecodeError, RecursionError):
+        cursor = Cursor("")
+    if cursor.query != query:
+        text = "the cursor is not from a reply to this call with these filters; leave it out to list again"
+        raise Refused(Problem(ProblemCode.INVALID, text, "cursor", request.cursor))
+    return cursor
 
 
 @dataclass(frozen=True)

@@ -27,8 +27,8 @@ def test_cilia_cleanup_runs_only_if_selected_cluster_matches_agent_config(
 
 def test_sysdump_with_nats_flag_takes_cluster_from_environment(cluster: FakeCluster, tmp_path: Path) -> None:
     collect = AsyncMock()
-    cluster.monkeypatch.setattr("cilia.cli.commands.sysdump.command.collect_machine", collect)
-    cluster.monkeypatch.setattr("cilia.cli.commands.sysdump.command.open_session", Mock(side_effect=UNAVAILABLE))
+    cluster.monkeypatch.setattr("cilia.cli.commands.sysdump.collect_machine", collect)
+    cluster.monkeypatch.setattr("cilia.cli.commands.sysdump.open_session", Mock(side_effect=UNAVAILABLE))
     cluster.monkeypatch.setenv("CILIA_CLUSTER", "west")
     cluster.monkeypatch.chdir(tmp_path)
     cluster.run("sysdump", "--nats", "nats://bus.invalid")

@@ -7,7 +7,7 @@ import pytest
 from cryptography.hazmat.primitives import serialization as pem
 from cryptography.hazmat.primitives.asymmetric import ec, rsa
 
-from cilia.cli.commands.secret.changes import SecretManifests
+from cilia.cli.commands.secret import SecretManifests
 from cilia.contracts.secrets import MAX_SECRET_BYTES, Secret
 from cilia.model.http.policy_secrets import InvalidSecret, check_secret
 from cilia.model.policy.language.manifests import PolicyManifests

@@ -12,7 +12,7 @@ import pytest
 from msgspec.structs import replace
 
 from cilia.cli.commands.screen.terminal import Terminal, clear_screen
-from cilia.cli.commands.top.command import TrafficFrame, TrafficRate, lay_out_frame, rates_of
+from cilia.cli.commands.top import TrafficFrame, TrafficRate, lay_out_frame, rates_of
 from cilia.client.formatting import format_volume
 from cilia.contracts.flow_events import FlowBatch, ObserveFlows, Totals
 from cilia.flows.observation import encode_batch
@@ -91,10 +91,8 @@ def busy(cluster: FakeCluster, monkeypatch: pytest.MonkeyPatch) -> FakeCluster:
             yield backlog
 
     cluster.tables["nodes"] = NODES
-    monkeypatch.setattr("cilia.cli.commands.top.command.observe", observe)
-    monkeypatch.setattr(
-        "cilia.cli.commands.top.command.time", SimpleNamespace(time=now, monotonic=now, time_ns=lambda: 0)
-    )
+    monkeypatch.setattr("cilia.cli.commands.top.observe", observe)
+    monkeypatch.setattr("cilia.cli.commands.top.time", SimpleNamespace(time=now, monotonic=now, time_ns=lambda: 0))
     return cluster
 
 

@@ -13,9 +13,9 @@ from cilia.flows.relay.live import in_background
 from cilia.runtime.errors import BadConfig
 from laboratory.wait import wait_until
 from services.hubble.web import server
-from services.hubble.web.access import read_token
 from services.hubble.web.api import Api
 from services.hubble.web.config import WebConfig
+from services.hubble.web.server import read_token
 from tests.unit.hubble.web.conftest import TOKEN, Sources
 
 NOBODY: Any = None

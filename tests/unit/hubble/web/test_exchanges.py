@@ -8,7 +8,7 @@ from msgspec.structs import replace
 from cilia.contracts.flow_events import DnsDetails, EgressVerdict, Flow, FlowKind, FlowVerdict, HttpDetails
 from cilia.flows.selection import Selection, swap_ends
 from cilia.runtime.errors import BadInput
-from services.hubble.web.error_rates import ErrorRates
+from services.hubble.web.exchanges import ErrorRates
 from services.hubble.web.joined_view import JoinedView
 from services.hubble.web.messages import ErrorRate, Request, Result, Update
 from services.hubble.web.selection import read_filter

@@ -19,8 +19,7 @@ from cilia.runtime.diagnostics.metrics import Metrics
 from cilia.runtime.errors import Unavailable
 from cilia.store.replica.live_rows import restore_rows
 from services.ipam.cache import IpamCache
-from services.ipam.encryption.leader import DRAIN_SECONDS
-from services.ipam.encryption.poller import CONCURRENCY, TIMEOUT_SECONDS, Poller
+from services.ipam.encryption.leader import CONCURRENCY, DRAIN_SECONDS, TIMEOUT_SECONDS, Poller
 from services.ipam.encryption.settings import Settings
 from services.ipam.encryption.steps import Stamp
 from services.ipam.encryption.store import PlanStore, new_plan_version

@@ -24,7 +24,7 @@ from cilia.store.kvstore.schema import message
 from laboratory.programs.secured import start_secure_nats
 from services.mesh.gateway.peers import PeerAuthorizer
 from services.mesh.gateway.requests import Denied, confine_range
-from services.mesh.gateway.server import MAX_CALLS
+from services.mesh.gateway.subsystem import MAX_CALLS
 from tests.unit.mesh.gateway.conftest import EXPORT, KEYS, SECRET, East
 from tests.unit.mesh.gateway.test_following import next_keys
 

@@ -9,10 +9,9 @@ import msgspec
 from cilia.contracts.mesh_service import Counts
 from cilia.contracts.tables import Node
 from services.mesh.config import Config
-from services.mesh.imports.admission import Admission, Rows
+from services.mesh.imports.admission import Admission, NodeAddresses, Rows
 from services.mesh.imports.bounds import ImportBounds
 from services.mesh.imports.networks import parse_canonical_ip
-from services.mesh.imports.node_addresses import NodeAddresses
 from services.mesh.imports.quota import Quota
 from tests.unit.mesh.imports.exports import ROUTING, SMALL, backend, endpoint, gone, identity, keys_of, membership, node
 

@@ -11,7 +11,7 @@ from cilia.contracts.mesh import Membership
 from cilia.runtime.configuration.config import load
 from cilia.runtime.errors import BadConfig, BadInput
 from cilia.runtime.files.encoding import BadEncoding, decode_text
-from services.hubble.web.access import read_token
+from services.hubble.web.server import read_token
 
 FORMS = [(mark, name) for mark in ("", "\ufeff") for name in ("utf-8", "utf-16-le", "utf-16-be")]
 FORMS += [("\ufeff", "utf-32-le"), ("\ufeff", "utf-32-be")]

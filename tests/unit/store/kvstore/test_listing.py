@@ -10,7 +10,8 @@ import pytest
 
 from cilia.runtime.concurrency.time_slice import run_sync
 from cilia.runtime.errors import Unavailable
-from cilia.store.kvstore import Etcd, Record, listing, window
+from cilia.store.kvstore import Etcd, Record, listing
+from cilia.store.kvstore import listing as window
 from cilia.store.kvstore.schema import message
 
 

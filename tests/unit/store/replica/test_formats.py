@@ -11,8 +11,7 @@ from cilia.contracts.principals import ELECTED, Role
 from cilia.runtime.errors import Unavailable
 from cilia.runtime.files.formats import FORMAT_VERSION, UnsupportedFormat
 from cilia.store.kvstore import Txn, TxnResult
-from cilia.store.replica.formats import upgrade_format
-from cilia.store.replica.migrations import KEYS_PER_TRANSACTION
+from cilia.store.replica.formats import KEYS_PER_TRANSACTION, upgrade_format
 from cilia.store.replica.mirror import RESTORE_SECONDS
 from tests.fakes.clock import in_fake_time, now
 from tests.fakes.etcd import FakeEtcd

@@ -6,8 +6,8 @@ import asyncio
 
 from cilia.bus.rpc.stalls import StallDetector
 from cilia.contracts.keys import Keys
-from cilia.store.replica.health_checks import MAX_SILENCE_SECONDS, HealthChecks
 from cilia.store.replica.mirror import Mirror
+from cilia.store.replica.resources import MAX_SILENCE_SECONDS, HealthChecks
 from tests.fakes.bus import Broker
 from tests.fakes.clock import end, in_fake_time, now
 from tests.fakes.etcd import FakeEtcd

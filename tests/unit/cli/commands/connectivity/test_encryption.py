@@ -5,8 +5,8 @@ import asyncio
 import pytest
 from msgspec.structs import replace
 
+from cilia.cli.commands.connectivity import describe_encryption
 from cilia.cli.commands.connectivity.check import Result
-from cilia.cli.commands.connectivity.command import describe_encryption
 from cilia.cli.commands.connectivity.encryption import watch_encryption
 from cilia.cli.commands.connectivity.paths import WEB_PORT, Peer, ProbePath, Role
 from cilia.contracts.flow_events import Flow, FlowBatch, FlowKind, FlowVerdict

@@ -8,7 +8,7 @@ from itertools import pairwise
 
 import pytest
 
-from cilia.cli.commands.connectivity.command import parse_world_address
+from cilia.cli.commands.connectivity import parse_world_address
 from cilia.cli.commands.connectivity.paths import Peer, ProbeService, Role, find_paths, find_service_paths
 from cilia.cli.commands.connectivity.steps import STEPS
 from cilia.contracts.ids import NodeName

@@ -21,7 +21,7 @@ from cilia.model.policy.explain.explanation import explain_flow
 from cilia.model.policy.language.enforcement import ENFORCEMENT, KEY, Enforcement
 from cilia.model.policy.simulate.cluster import build_cluster
 from cilia.model.policy.simulate.description import DescribedPod, Description
-from services.hubble.web import policies as page
+from services.hubble.web import api as page
 from services.hubble.web.messages import Question
 from tests.unit.cli.commands.fake_cluster import FakeBus, FakeSession
 from tests.unit.cli.commands.samples import ENDPOINTS, LOCAL

@@ -19,7 +19,7 @@ from cilia.model.policy.simulate.cases import run_cases
 from cilia.model.policy.simulate.cluster import build_cluster
 from cilia.model.policy.simulate.description import Description
 from cilia.model.policy.simulate.verdicts import evaluate_all
-from services.hubble.web.policies import direction_verdict
+from services.hubble.web.api import direction_verdict
 from tests.unit.model.policy.explain.test_names import API, dns_rule, egress
 from tests.unit.model.policy.observed.record import ingress, policy, run, write
 

@@ -12,7 +12,7 @@ from cilia.model.policy.engine.events import IdentityPut, PolicyPut
 from cilia.model.policy.engine.rules import NAMESPACED, Clusters, PortRange, Selector
 from cilia.model.policy.engine.verdict import StateLookup
 from cilia.model.policy.language.parse import parse_policies
-from cilia.model.policy.language.schemas.ports import port_rule
+from cilia.model.policy.language.schemas.policies import port_rule
 from tests.unit.kubernetes.imports.manifests import cnp
 
 PORT = {"port": "53", "protocol": "TCP"}

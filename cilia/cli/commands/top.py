@@ -1,4 +1,4 @@
-"""Runs ``cilia top``: counts verdicts, drops and connection records, and refreshes the screen."""
+"""``cilia top``: shows live rates of flows, drops and bytes for each workload."""
 
 import argparse
 import itertools
