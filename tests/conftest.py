@@ -14,9 +14,12 @@ from unittest.mock import patch
 import pytest
 from hypothesis import HealthCheck, settings
 
+from tests.property.examples import examples
 from tests.scheduling import Scheduler
 
-settings.register_profile("untimed", settings.default, deadline=None, suppress_health_check=[HealthCheck.too_slow])
+settings.register_profile(
+    "untimed", settings.default, max_examples=examples(100), deadline=None, suppress_health_check=[HealthCheck.too_slow]
+)
 settings.load_profile("untimed")
 # Hypothesis would parse the source of each imported module for literals to try, in every worker.
 patch("hypothesis.internal.conjecture.providers.is_local_module_file", lambda _: False).start()

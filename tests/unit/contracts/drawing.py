@@ -2,7 +2,7 @@
 
 import pkgutil
 import types
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
 from enum import Enum
 from importlib import import_module
 from typing import Annotated, Any, Final, Union, get_args, get_origin, get_type_hints
@@ -48,6 +48,27 @@ def every_kind(base: type[Struct]) -> list[type[Struct]]:
 
 MESSAGES: Final = [kind for kind in every_kind(Message) if not issubclass(kind, Reply)]
 ROWS: Final = every_kind(Row)
+
+
+def for_each(cases: Sequence[Any]) -> Callable[[Callable[..., None]], Callable[[], None]]:
+    """Make one test that loops over the cases, each an argument or a tuple of arguments.
+
+    Pytest's work for each of hundreds of parameters would cost more than the checks themselves.
+    """
+
+    def decorate(check: Callable[..., None]) -> Callable[[], None]:
+        def test() -> None:
+            assert cases
+            for case in cases:
+                try:
+                    check(*case) if isinstance(case, tuple) else check(case)
+                except BaseException as error:  # pytest's own failures are no Exception
+                    error.add_note(f"case: {case}")
+                    raise
+
+        return test
+
+    return decorate
 
 
 def values_of(hint: Any) -> st.SearchStrategy[Any]:

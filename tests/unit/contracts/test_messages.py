@@ -15,9 +15,10 @@ from cilia.contracts.host_policy import HostState
 from cilia.contracts.ipam import Granted
 from cilia.contracts.messages import Problem, ProblemCode, Reply
 from cilia.contracts.services import ServiceType
-from tests.unit.contracts.drawing import MESSAGES, enum_in, fields_where, is_required, sample_of, structs_of
+from tests.property.examples import examples
+from tests.unit.contracts.drawing import MESSAGES, enum_in, fields_where, for_each, is_required, sample_of, structs_of
 
-every_message = pytest.mark.parametrize("kind", MESSAGES, ids=lambda kind: kind.__name__)
+every_message = for_each(MESSAGES)
 COPIES = {("Mismatch", "end"): "criterion", ("Mismatch", "what"): "kind"}
 """Fields that repeat a required field under its old name."""
 CHOICES = [
@@ -26,9 +27,7 @@ CHOICES = [
     for name, hint in get_type_hints(kind).items()
     if (choice := enum_in(hint)) is not None
 ]
-every_choice = pytest.mark.parametrize(
-    ("kind", "name", "choice"), CHOICES, ids=[f"{kind.__name__}.{name}" for kind, name, _ in CHOICES]
-)
+every_choice = for_each(CHOICES)
 
 
 def fields_of(message: Struct) -> dict[str, Any]:
@@ -57,7 +56,7 @@ def test_message_type_discovery_covers_every_component() -> None:
     }
 
 
-@settings(max_examples=150, suppress_health_check=list(HealthCheck), deadline=None)
+@settings(max_examples=examples(150), suppress_health_check=list(HealthCheck), deadline=None)
 @given(message=st.one_of(*map(structs_of, MESSAGES)))
 def test_random_message_round_trips_through_json(message: Struct) -> None:
     assert msgspec.json.decode(msgspec.json.encode(message), type=type(message)) == message

@@ -60,9 +60,10 @@ from cilia.contracts.tables import (
     WireguardKey,
 )
 from cilia.contracts.workloads import Machine, Workload, WorkloadKey
-from tests.unit.contracts.drawing import ROWS, fields_where, is_required, sample_of, structs_of, values_of
+from tests.property.examples import examples
+from tests.unit.contracts.drawing import ROWS, fields_where, for_each, is_required, sample_of, structs_of, values_of
 
-every_row = pytest.mark.parametrize("kind", ROWS, ids=lambda kind: kind.__name__)
+every_row = for_each(ROWS)
 
 LAYOUTS: dict[type[Struct], tuple[str, ...]] = {
     EgressNode: ("labels",),
@@ -304,7 +305,7 @@ def test_every_state_table_row_type_has_recorded_field_order() -> None:
     assert [kind.__name__ for kind in ROWS if kind not in LAYOUTS] == []
 
 
-@settings(max_examples=100, suppress_health_check=list(hypothesis.HealthCheck), deadline=None)
+@settings(max_examples=examples(100), suppress_health_check=list(hypothesis.HealthCheck), deadline=None)
 @given(row=st.one_of(*map(structs_of, ROWS)))
 def test_random_state_table_row_round_trips_through_msgpack(row: Struct) -> None:
     assert msgspec.msgpack.decode(msgspec.msgpack.encode(row), type=type(row)) == row
