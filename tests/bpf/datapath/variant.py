@@ -1,11 +1,18 @@
 """Compiles the data plane with different map layouts, to simulate a later release."""
 
+import hashlib
+import os
 import re
 import shutil
+import subprocess
 from collections.abc import Collection
+from contextlib import suppress
 from pathlib import Path
 
-from tools.build import ROOT, compile_bpf
+from tools.build import CLANG_FLAGS, MACHINE, ROOT, compile_bpf
+
+CACHE = ROOT / "build/variants"
+"""Compiled variants, each named after the hash of its inputs."""
 
 WIDER_FLOWS = {
     "maps/conntrack.h": [
@@ -72,5 +79,18 @@ def compile_variant(
         main.write_text(re.sub(others, "static __attribute__((unused)) int ", main.read_text(), flags=re.MULTILINE))
     target = directory / "variant.o"
     (tree / "variant.c").write_text(f'#include "{source}"\n')
+    cached = CACHE / f"{_hash_inputs(tree)}.o"
+    if cached.exists():
+        return shutil.copyfile(cached, target)
     compile_bpf(tree / "variant.c", target, directory)
+    with suppress(OSError):  # the guests of tools.kernels cannot write to the checkout
+        CACHE.mkdir(parents=True, exist_ok=True)
+        shutil.copyfile(target, cached.with_suffix(f".{os.getpid()}")).replace(cached)
     return target
+
+
+def _hash_inputs(tree: Path) -> str:
+    """Return a hash of the compiler, its flags and the C files below a directory."""
+    compiler = subprocess.run(["clang", "--version"], capture_output=True, check=True).stdout
+    files = [(str(path.relative_to(tree)), path.read_bytes()) for path in sorted(tree.rglob("*.[ch]"))]
+    return hashlib.sha256(repr((compiler, CLANG_FLAGS, MACHINE, files)).encode()).hexdigest()
