@@ -32,8 +32,8 @@ packages: ## build the sdist, both wheels and the chart archive, in dist/
 images: ## build the images REGISTRY/cilia, cilia-etcd and cilia-nats; needs only Docker (REGISTRY=, PUSH=1)
 	@tools/images
 
-test: setup ## run the fast tests: unit, property, BPF, component, simulation and two smoke clusters
-	@$(PYTHON) -m pytest $(PARALLEL)
+test: setup ## run the fast tests: unit, property and BPF tests, short cases of the slow ones, and two smoke clusters
+	@$(PYTHON) -m pytest $(PARALLEL) $$($(PYTHON) -m tools.suites --slow | sed 's/^/--ignore=/')
 
 test-all: setup ## run every test suite, or only SUITES="mesh cni"; RESUME=1 skips those that passed on this commit
 	@$(PYTHON) -m tools.suites $(if $(filter-out 0,$(RESUME)),--resume) $(SUITES)

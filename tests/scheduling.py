@@ -5,8 +5,6 @@ from xdist.scheduler import LoadFileScheduling
 WAITING = (
     "tests/smoke/",
     "tests/services/",
-    "tests/chaos/",
-    "tests/bench/",
     "tests/unit/bus/",
     "tests/unit/store/kvstore/",
 )

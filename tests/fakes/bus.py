@@ -88,7 +88,6 @@ class FakeBus(Bus):
 
     def __init__(self, broker: Broker) -> None:
         self.subjects = Subjects("test")
-        self.has_tls = True
         self.counters = BusCounters()
         self.refusals = Refusals()
         self._broker = broker

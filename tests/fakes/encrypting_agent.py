@@ -35,10 +35,8 @@ class EncryptingAgent:
         self.thawed = asyncio.Event()
         self.thawed.set()
 
-    async def run(self, *, is_old: bool = False) -> None:
-        calls = (
-            {} if is_old else {"encryption-sync": (SyncEncryption, self._sync), "encryption-plan": (Empty, self._plan)}
-        )
+    async def run(self) -> None:
+        calls = {"encryption-sync": (SyncEncryption, self._sync), "encryption-plan": (Empty, self._plan)}
         await serve_node(self.bus, self.name, {"status": (Empty, self._status), **calls}, concurrency=1)
 
     async def publish(self, keys: tuple[WireguardKey, ...] | None) -> Plan:

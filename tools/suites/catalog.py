@@ -8,6 +8,7 @@ from pathlib import Path
 from typing import Final
 
 from tools.suites.needs import check_corpus, check_releases
+from tools.suites.patterns import matching
 from tools.tree import ROOT
 
 
@@ -31,11 +32,11 @@ class Suite:
     Attributes:
         command: Shell command, run in the repository's root with the virtual environment on PATH.
         minutes: Duration on two quiet cores, including first-time downloads and builds.
-        tests: Directories whose test files the command runs.
-        excluded: Directories below ``tests`` that belong to other suites.
+        tests: Test files that the command runs, or their directories.
+        excluded: Files and directories below ``tests`` that belong to other suites.
         packages: Arguments of ``tools/bootstrap`` that install what the suite needs.
         missing_data: Returns which data a checkout lacks for the suite. CI then omits the suite.
-        own_paths, related_paths: The patterns of paths.toml.
+        own_paths, related_paths, slow_paths: The patterns of paths.toml.
     """
 
     name: str
@@ -49,19 +50,37 @@ class Suite:
     missing_data: Callable[[Path], str] = lambda _: ""
     own_paths: tuple[str, ...] = ()
     related_paths: tuple[str, ...] = ()
+    slow_paths: tuple[str, ...] = ()
+
+
+_PATHS: Final = tomllib.loads(Path(__file__).with_name("paths.toml").read_text())
+_PYTEST: Final = tomllib.loads((ROOT / "pyproject.toml").read_text())["tool"]["pytest"]["ini_options"]
 
 
 def _with_paths(*suites: Suite) -> tuple[Suite, ...]:
     by_name = {suite.name: suite for suite in suites}
-    for name, kinds in tomllib.loads(Path(__file__).with_name("paths.toml").read_text()).items():
-        own, related = (tuple(kinds.pop(kind, "").split()) for kind in ("own", "related"))
-        if kinds or name not in by_name:
-            raise ValueError(f"paths.toml: [{name}] must name a suite, and have only the keys own and related")
-        by_name[name] = replace(by_name[name], own_paths=own, related_paths=related)
+    for name, kinds in _PATHS.items():
+        if kinds.keys() - {"own", "related", "slow"} or name not in by_name:
+            raise ValueError(f"paths.toml: [{name}] must name a suite, and have only the keys own, related and slow")
+        own, related, slow = (tuple(kinds.get(kind, "").split()) for kind in ("own", "related", "slow"))
+        by_name[name] = replace(by_name[name], own_paths=own, related_paths=related, slow_paths=slow)
     return tuple(by_name.values())
 
 
-_PYTEST: Final = tomllib.loads((ROOT / "pyproject.toml").read_text())["tool"]["pytest"]["ini_options"]
+def _find_slow_tests() -> dict[str, tuple[str, ...]]:
+    """Return the test files that each suite takes over from `make test`."""
+    files = [
+        str(path.relative_to(ROOT))
+        for each in _PYTEST["testpaths"]
+        for path in sorted((ROOT / each).rglob("test_*.py"))
+    ]
+    return {name: tuple(matching(kinds["slow"].split(), files)) for name, kinds in _PATHS.items() if "slow" in kinds}
+
+
+_SLOW: Final = _find_slow_tests()
+SLOW_TESTS: Final = tuple(path for files in _SLOW.values() for path in files)
+"""Files below pytest's testpaths that `make test` leaves to other suites."""
+_PARALLEL_PYTEST: Final = "pytest -n 4 --dist loadfile"
 _BY_CLUSTER: Final = "--dist loadgroup --no-loadscope-reorder"
 """Options of pytest-xdist that keep the tests of one cluster on one worker."""
 _LOST_STATE: Final = (
@@ -92,11 +111,20 @@ _OWN_SUITES: Final = tuple(
 SUITES: Final = _with_paths(
     Suite(
         "test",
-        "unit, property, BPF, component and simulation tests; a smoke cluster per routing mode",
+        "unit, property and BPF tests; a few component and simulation tests; a smoke cluster per routing mode",
         "make test",
-        minutes=8,
+        minutes=4.5,
         in_ci=InCi.ALWAYS,
         tests=tuple(_PYTEST["testpaths"]),
+        excluded=SLOW_TESTS,
+    ),
+    Suite(
+        "tooling",
+        "the tools, the benchmarks, the laboratory, and the manual against the code",
+        f"{_PARALLEL_PYTEST} {' '.join(_SLOW['tooling'])}",
+        minutes=1.5,
+        in_ci=InCi.ALWAYS,
+        tests=_SLOW["tooling"],
     ),
     Suite("check", "lint, format, types, layers, generated files, verifier cost", "make check", 1, InCi.ALWAYS),
     Suite(
@@ -117,6 +145,27 @@ SUITES: Final = _with_paths(
         tests=("tests/cluster",),
         excluded=_OWN_SUITES,
         packages=("systemd",),
+    ),
+    Suite(
+        "components",
+        "the components against real etcd and NATS, and under simulated faults",
+        f"{_PARALLEL_PYTEST} {' '.join(_SLOW['components'])}",
+        minutes=4,
+        tests=_SLOW["components"],
+    ),
+    Suite(
+        "datapath",
+        "the BPF programs under random packets, policies and swaps; map migrations",
+        f"{_PARALLEL_PYTEST} {' '.join(_SLOW['datapath'])}",
+        minutes=1.5,
+        tests=_SLOW["datapath"],
+    ),
+    Suite(
+        "properties",
+        "all property tests with their full number of examples",
+        f"CILIA_EXAMPLES=1 {_PARALLEL_PYTEST} tests/property && CILIA_EXAMPLES=1 pytest -m hypothesis tests/unit",
+        minutes=1.5,
+        tests=_SLOW["properties"],
     ),
     Suite(
         "hosts",
@@ -268,7 +317,7 @@ SUITES: Final = _with_paths(
         "python -m tests.etcd_versions --allow-skip",
         minutes=4,
     ),
-    Suite("busy", "make test beside one busy loop per core", "tools/busy make test", 14),
+    Suite("busy", "make test beside one busy loop per core", "tools/busy make test", 9),
     Suite(
         "compose",
         "compose.yaml on a Docker engine of its own: applications, bus clients, restarts",

@@ -1,14 +1,12 @@
-"""Matches files with the path patterns of suites (paths.toml), and finds outdated patterns."""
+"""Finds the files that select a suite, and the outdated patterns of paths.toml."""
 
 import re
-from collections.abc import Iterable, Iterator, Sequence
-from fnmatch import translate
-from functools import cache
+from collections.abc import Iterator, Sequence
 from typing import Final
 
 from tools.suites.catalog import InCi, Suite
+from tools.suites.patterns import matching
 
-_CODE: Final = "(?:cilia|services|bpf|deploy|laboratory)/"
 _LAYER: Final = "cilia/(?:cli|kernel|model|runtime|store)|services/agent(?:/(?:base|core|features|programs))?|bpf/lib"
 """Folders that only group packages."""
 _PACKAGE: Final = re.compile(rf"(?>(?:{_LAYER})(?=/)|services|cilia|deploy)/[^/]+/")
@@ -18,30 +16,14 @@ _PACKAGE: Final = re.compile(rf"(?>(?:{_LAYER})(?=/)|services|cilia|deploy)/[^/]
 def own_files(suite: Suite, files: Sequence[str]) -> list[str]:
     """Return those files that are a suite's tests, or the code of the feature that it tests."""
     tests = (*(f"{each}/" for each in suite.tests), *(f"!{each}/" for each in suite.excluded))
-    return matching((*suite.own_paths, *tests), files)
-
-
-def matching(patterns: Iterable[str], files: Sequence[str]) -> list[str]:
-    """Return the files that match a pattern, and no pattern that starts with ``!``."""
-    return [*filter(_compile(tuple(patterns)).match, files)]
-
-
-@cache
-def _compile(patterns: tuple[str, ...]) -> re.Pattern[str]:
-    exceptions = "".join(f"(?!{_translate(each[1:])})" for each in patterns if each.startswith("!"))
-    choices = "|".join(_translate(each) for each in patterns if not each.startswith("!")) or "(?!)"
-    return re.compile(f"{exceptions}(?:{choices})")
-
-
-def _translate(pattern: str) -> str:
-    return (_CODE if pattern.startswith("*") else "") + translate(f"{pattern}*")
+    return matching((*suite.own_paths, *suite.slow_paths, *tests), files)
 
 
 def path_problems(files: Sequence[str], suites: Sequence[Suite], free_minutes: float) -> Iterator[str]:
     """Yield a message for each way in which a change could miss its suite."""
     owners: dict[str, list[Suite]] = {}
     for suite in suites:
-        for pattern in (*suite.own_paths, *suite.related_paths):
+        for pattern in (*suite.own_paths, *suite.related_paths, *suite.slow_paths):
             if not matching([pattern.removeprefix("!")], files):
                 yield f"pattern {pattern!r} of suite {suite.name} matches no file"
         if suite.in_ci is InCi.ROTATING:

@@ -9,7 +9,8 @@ from typing import Final
 
 from tools.suites.catalog import InCi, Suite
 from tools.suites.changes import Changes
-from tools.suites.paths import matching, own_files
+from tools.suites.paths import own_files
+from tools.suites.patterns import matching
 
 CI_LIMIT_MINUTES: Final = 84
 """Suites that have not finished by then fail. The rest of CI's 90 minutes is for the setup."""

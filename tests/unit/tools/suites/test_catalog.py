@@ -3,7 +3,7 @@
 import pytest
 
 from tests.kubernetes.__main__ import MOVE, PARTS, SCENARIOS
-from tools.suites.catalog import SUITES, InCi, Suite
+from tools.suites.catalog import SLOW_TESTS, SUITES, InCi, Suite
 from tools.suites.membership import problems
 from tools.suites.schedule import CI_MINUTES
 from tools.tree import ROOT
@@ -13,6 +13,12 @@ UNIT = Suite("unit", "", "pytest", CI_MINUTES - 10, InCi.ALWAYS, tests=("tests/u
 
 def test_every_test_of_this_repository_is_in_exactly_one_suite():
     assert list(problems(ROOT, SUITES)) == []
+
+
+def test_each_test_that_make_test_leaves_out_is_in_the_command_of_a_suite_that_ci_can_choose():
+    words = {word for suite in SUITES if suite.in_ci is not InCi.NEVER for word in suite.command.split()}
+    assert SLOW_TESTS
+    assert [path for path in SLOW_TESTS if not words & {path, path.rpartition("/")[0]}] == []
 
 
 def test_kubernetes_test_suites_together_run_every_scenario():

@@ -39,6 +39,20 @@ def test_ci_schedules_suite_of_recently_changed_feature_despite_other_changes(pa
     assert set.intersection(*runs) >= {"test", "check", "verifier", "cluster", FEATURES[path]}
 
 
+@pytest.mark.parametrize(
+    ("path", "suite"),
+    [
+        ("bpf/lib/pipeline/encryption.h", "datapath"),
+        ("cilia/model/policy/engine/rules.py", "datapath"),
+        ("cilia/model/policy/engine/rules.py", "properties"),
+        ("services/kubernetes/config.py", "components"),
+        ("tests/simulation/test_recovery.py", "components"),
+    ],
+)
+def test_ci_schedules_the_slow_tests_of_a_changed_file(path, suite):
+    assert set.intersection(*runs_for_every_hash({path: 1})) >= {"tooling", suite}
+
+
 def test_ci_prefers_suite_with_most_changed_files_among_older_changes():
     runs = runs_for_every_hash({"services/mesh/a.py": 50, "services/mesh/b.py": 60, "compose.yaml": OLD})
     assert all("mesh" in run and "compose" not in run for run in runs)
