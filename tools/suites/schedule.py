@@ -40,14 +40,19 @@ def rotating_minutes(suites: Sequence[Suite]) -> float:
 
 
 def plan_run(suites: Sequence[Suite], changes: Changes) -> Plan:
-    """Go through the suites by rank, and choose each one that still fits."""
+    """Go through the suites by rank, and choose each one that still fits.
+
+    The suites that take over slow tests from `make test` are short, and most changes select one of
+    them. They therefore share the reserve with the first feature's suite, and never displace it.
+    """
     plan = Plan({suite: "always" for suite in suites if suite.in_ci is InCi.ALWAYS}, {})
-    urgent: set[str] | None = None  # the file that selected the first rotating suite
+    urgent: set[str] | None = None  # the file that selected the first feature's suite
     for suite, files in _rank([suite for suite in suites if suite not in plan.chosen], changes):
-        is_urgent = urgent is None or bool(own_files(suite, [*urgent]))
+        is_urgent = urgent is None or bool(own_files(suite, [*urgent])) or bool(suite.slow_paths and files)
         limit = CI_MINUTES if is_urgent else CI_MINUTES * (1 - RESERVE_SHARE)
         if suite.in_ci is InCi.ROTATING and sum(each.minutes for each in (*plan.chosen, suite)) <= limit:
-            urgent = set(files[:1]) if urgent is None else urgent
+            if urgent is None and not suite.slow_paths:
+                urgent = set(files[:1])
             plan.chosen[suite] = _describe(files)
         elif files:
             plan.left_out[suite] = _describe(files)

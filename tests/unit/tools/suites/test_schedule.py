@@ -34,9 +34,10 @@ def test_ci_schedules_suite_of_recently_changed_feature_despite_other_changes(pa
         "cilia/contracts/messages.py",
         "tests/unit/mesh/test_cache.py",
         "bpf/lib/base/copy.h",
+        "services/identity/config.py",
     )
     runs = runs_for_every_hash(dict.fromkeys(FEATURES, OLD) | dict.fromkeys(shared, 0) | {path: age})
-    assert set.intersection(*runs) >= {"test", "check", "verifier", "cluster", FEATURES[path]}
+    assert set.intersection(*runs) >= {"test", "check", "verifier", "cluster", "components", "datapath", FEATURES[path]}
 
 
 @pytest.mark.parametrize(
