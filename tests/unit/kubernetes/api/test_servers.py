@@ -67,8 +67,7 @@ async def test_api_server_with_another_name_is_refused(tmp_path):
 
 
 async def test_silent_api_server_address_is_passed_before_its_timeout(tmp_path, monkeypatch):
-    for module in ("servers", "client"):
-        monkeypatch.setattr(f"services.kubernetes.api.{module}.CONNECT_SECONDS", 3600)
+    monkeypatch.setattr("services.kubernetes.api.client.CONNECT_SECONDS", 3600)
     with socket.create_server(("127.0.0.1", 0), backlog=0) as full, socket.create_connection(full.getsockname()):
         async with serve(tmp_path, "localhost") as (url, path, _):
             servers = (f"https://127.0.0.1:{full.getsockname()[1]}", url)
