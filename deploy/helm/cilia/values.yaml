@@ -265,7 +265,7 @@ envoy:
   # Resource requests and limits of the Envoy pod. Raise them if you use HTTP or TLS rules.
   resources: {requests: {cpu: 10m, memory: 8Mi}}
 
-# Gateway API (docs/guides/gateway-kubernetes.md).
+# Gateway API (docs/guides/gateway.md).
 gatewayAPI:
   # Serve Gateways and their routes. This permits Cilia to read all Secrets and ConfigMaps, and to
   # write Services. Install Gateway API's CRDs before or afterwards.
@@ -281,7 +281,7 @@ gatewayAPI:
   # Require the PROXY protocol on all connections to Gateways.
   enableProxyProtocol: false
 
-# Ingress (docs/guides/gateway-kubernetes.md).
+# Ingress (docs/guides/gateway.md).
 ingressController:
   # Serve the Ingresses of the class `cilium`. This permits Cilia to read all Secrets, and to write
   # Services.
@@ -354,7 +354,7 @@ hubbleExport:
   # Flow fields to write, such as `[time, verdict, source.pod_name]`. If empty, all fields are
   # written.
   fieldMask: []
-  # Further exports, which change without a restart (docs/reference/dynamic-exports.md). They do not
+  # Further exports, which change without a restart (docs/reference/flows.md). They do not
   # depend on `hubbleExport.enabled`.
   dynamic:
     # Turn on the exports in the ConfigMap.
@@ -369,7 +369,7 @@ hubbleExport:
     # changing them restarts the agents.
     directories: [/var/log/cilia]
 
-# Limits for CiliumNodeConfigs in Cilia's namespace (docs/reference/node-config.md).
+# Limits for CiliumNodeConfigs in Cilia's namespace (docs/reference/kubernetes.md).
 nodeConfigs:
   # The only keys that they may set, such as `[devices]`. `[none]` permits no key.
   allowedKeys: []
@@ -380,7 +380,7 @@ nodeConfigs:
 # authors of policies in those namespaces can then read these Secrets (docs/guides/secrets.md).
 policySecrets: []
 
-# Pods that started before Cilia was installed on their node (docs/guides/kubernetes-pods.md).
+# Pods that started before Cilia was installed on their node (docs/guides/kubernetes.md).
 unmanagedPods:
   # Evict such pods, so that they restart on Cilia's network. This permits Cilia to evict any pod.
   restart: false
@@ -409,7 +409,7 @@ bgp:
 replicas: 2
 
 # A volume on which the history and the recorded flows survive a loss of etcd
-# (docs/operations/kubernetes-state.md).
+# (docs/operations/kubernetes.md).
 history:
   # Name of a PersistentVolumeClaim in Cilia's namespace. If empty, no volume is used.
   claim: ""
@@ -491,7 +491,7 @@ services:
     resources: *small
   hubble:
     # Serve Hubble's API at `ports.hubble` and through the Service `hubble-relay`. Clients need a
-    # certificate (docs/guides/kubernetes-hubble.md).
+    # certificate (docs/guides/hubble.md).
     enabled: false
     # Port of the hubble component's `/healthz` and `/metrics`.
     port: 9978
@@ -501,7 +501,7 @@ services:
     resources: *small
   mesh:
     # Exchange state with other clusters through `ports.mesh`. Also set `cluster_id` in
-    # `services.identity.settings` (docs/guides/mesh-setup.md).
+    # `services.identity.settings` (docs/guides/mesh.md).
     enabled: false
     # Port of the mesh component's `/healthz` and `/metrics`.
     port: 9980

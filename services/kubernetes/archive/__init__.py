@@ -1,1 +1,1 @@
-"""Keeps the history and the recorded flows on a volume (docs/internals/saved-state.md)."""
+"""Keeps the history and the recorded flows on a volume (docs/internals/servers.md)."""

@@ -1,1 +1,1 @@
-"""Keeps a copy of the etcd keys that nothing else can supply (docs/internals/saved-state.md)."""
+"""Keeps a copy of the etcd keys that nothing else can supply (docs/internals/servers.md)."""

@@ -16,7 +16,7 @@ PLATFORMS = {path.stem: yaml.safe_load(path.read_text()) for path in sorted(Path
 
 @pytest.mark.parametrize("name", PLATFORMS)
 def test_platform_values_are_documented_and_render_valid_objects(apiserver, name):
-    assert f"| `{name}.yaml` |" in (ROOT / "docs/reference/platforms.md").read_text()
+    assert f"| `{name}.yaml` |" in (ROOT / "docs/reference/chart.md").read_text()
     text = helm(apiserver, PLATFORMS[name], "template", "cilia")
     apiserver.kubectl("create", "--dry-run=server", "--validate=strict", "--filename=-", text=text)
     assert ("/home/kubernetes/bin" in text) is (name == "gke")

@@ -1,4 +1,4 @@
-# Values for EKS. docs/reference/platforms.md explains how to create the cluster.
+# Values for EKS. docs/reference/chart.md explains how to create the cluster.
 ipam:
   # It must not overlap the VPC or the Service network.
   ipv4: 10.244.0.0/16/24

@@ -1,4 +1,4 @@
-# Values for GKE. docs/reference/platforms.md explains how to create the cluster.
+# Values for GKE. docs/reference/chart.md explains how to create the cluster.
 ipam:
   # Also set ipam.ipv4 to the cluster's pod range and the size of a Node's podCIDR.
   mode: kubernetes

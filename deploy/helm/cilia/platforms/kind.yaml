@@ -1,4 +1,4 @@
-# Values for kind. docs/reference/platforms.md explains how to create the cluster.
+# Values for kind. docs/reference/chart.md explains how to create the cluster.
 ipam:
   # Match networking.podSubnet.
   ipv4: 10.244.0.0/16/24

@@ -1,4 +1,4 @@
-# Values for RKE2. docs/reference/platforms.md explains how to create the cluster.
+# Values for RKE2. docs/reference/chart.md explains how to create the cluster.
 ipam:
   # Match the server's cluster-cidr.
   ipv4: 10.42.0.0/16/24

@@ -1,4 +1,4 @@
-# Values for Talos. docs/reference/platforms.md explains how to create the cluster.
+# Values for Talos. docs/reference/chart.md explains how to create the cluster.
 ipam:
   # Match cluster.network.podSubnets.
   ipv4: 10.244.0.0/16/24
