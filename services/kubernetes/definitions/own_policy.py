@@ -15,7 +15,7 @@ from cilia.runtime.errors import Unavailable
 from services.kubernetes.api.client import Request
 from services.kubernetes.api.errors import NotFound
 from services.kubernetes.api.objects import Metadata, Object, Part
-from services.kubernetes.api.resources import IMPORTED, Resource
+from services.kubernetes.api.resources import CLUSTER_ROLES, IMPORTED
 from services.kubernetes.api.writer import Writer
 from services.kubernetes.config import Config
 from services.kubernetes.term import Term
@@ -25,7 +25,6 @@ log = logging.getLogger(__name__)
 NAME: Final = "cilia-control-plane"
 POLICIES: Final = IMPORTED["CiliumClusterwideNetworkPolicy"]
 CHECK_SECONDS: Final = 10.0
-_ROLES: Final = Resource("rbac.authorization.k8s.io/v1", "ClusterRole", "clusterroles")
 _OWNER: Final = "cilia-kubernetes"
 """The chart's ClusterRole. Kubernetes deletes the policy with it when Cilia is uninstalled."""
 _LABELS: Final = {
@@ -107,8 +106,13 @@ def _make_spec(ports: Sequence[int]) -> object:
 
 async def _apply(api: Writer, annotations: dict[str, str], spec: object) -> None:
     """Write by server-side apply, for which RBAC can restrict even ``create`` to one name."""
-    role = await api.client.call(Request("GET", _ROLES.path(_OWNER)), Object)
-    owner = {"apiVersion": _ROLES.api_version, "kind": _ROLES.kind, "name": _OWNER, "uid": role.metadata.uid}
+    role = await api.client.call(Request("GET", CLUSTER_ROLES.path(_OWNER)), Object)
+    owner = {
+        "apiVersion": CLUSTER_ROLES.api_version,
+        "kind": CLUSTER_ROLES.kind,
+        "name": _OWNER,
+        "uid": role.metadata.uid,
+    }
     metadata = {"name": NAME, "labels": _LABELS, "annotations": annotations, "ownerReferences": [owner]}
     request = Request(
         "PATCH",

@@ -16,7 +16,7 @@ from services.kubernetes.api.client import Request
 from services.kubernetes.api.errors import Conflict, NotFound, Rejected
 from services.kubernetes.api.objects import Metadata, Object
 from services.kubernetes.api.reflector import Reflector
-from services.kubernetes.api.resources import ENDPOINT_SLICES, NAMESPACES, PODS, SERVICES, Resource
+from services.kubernetes.api.resources import DEPLOYMENTS, ENDPOINT_SLICES, NAMESPACES, PODS, SERVICES, Resource
 from services.kubernetes.api.store import Store
 from services.kubernetes.api.writer import Writer
 from services.kubernetes.config import GatewaysConfig
@@ -29,7 +29,6 @@ from services.kubernetes.imports.services import SOURCE
 from services.kubernetes.imports.sources import Sources
 from services.kubernetes.workqueue import WorkQueue
 
-DEPLOYMENTS: Final = Resource("apps/v1", "Deployment", "deployments")
 BUDGETS: Final = Resource("policy/v1", "PodDisruptionBudget", "poddisruptionbudgets")
 MAX_CONCURRENT_GATEWAYS: Final = 8
 KEEP_SECONDS: Final = 30.0

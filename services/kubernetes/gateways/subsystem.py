@@ -17,7 +17,7 @@ from services.kubernetes.api.client import Request
 from services.kubernetes.api.errors import Conflict
 from services.kubernetes.api.objects import Object
 from services.kubernetes.api.optional import OptionalReflector
-from services.kubernetes.api.resources import Resource
+from services.kubernetes.api.resources import CLUSTER_ROLES
 from services.kubernetes.api.writer import Patch, Writer
 from services.kubernetes.config import GatewaysConfig
 from services.kubernetes.gateways.infrastructure import Infrastructure
@@ -31,7 +31,6 @@ from services.kubernetes.tables import TableStore
 from services.kubernetes.term import Term
 
 RETRY_SECONDS: Final = 1.0
-_ROLES: Final = Resource("rbac.authorization.k8s.io/v1", "ClusterRole", "clusterroles")
 _SPECS: Final = {
     "GatewayClass": {"controllerName": CONTROLLER_NAME},
     "IngressClass": {"controller": INGRESS_CONTROLLER},
@@ -177,10 +176,10 @@ class OwnClass:
 
     async def _create(self) -> None:
         name = _OWNERS[self.kind]
-        role = await self._api.client.find(Request("GET", _ROLES.path(name)), name, Object)
+        role = await self._api.client.find(Request("GET", CLUSTER_ROLES.path(name)), name, Object)
         metadata = {
             "name": CLASS_NAME,
             "annotations": {DEFAULT_CLASS: "true"} if self._is_default else {},
-            "ownerReferences": [owner_reference(_ROLES, role.metadata)] if role else [],
+            "ownerReferences": [owner_reference(CLUSTER_ROLES, role.metadata)] if role else [],
         }
         await self._api.create(self._classes.resource, {"metadata": metadata, "spec": _SPECS[self.kind]})

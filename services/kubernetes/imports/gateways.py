@@ -17,12 +17,11 @@ from services.kubernetes.api.client import Client
 from services.kubernetes.api.objects import Metadata, Part
 from services.kubernetes.api.optional import OptionalReflector
 from services.kubernetes.api.reflector import Reflector
-from services.kubernetes.api.resources import NAMESPACES, Resource
+from services.kubernetes.api.resources import CONFIG_MAPS, NAMESPACES, Resource
 from services.kubernetes.config import GatewaysConfig
 from services.kubernetes.imports.objects import FullMetadata, ImportedObject, write_document
 from services.kubernetes.watches import Watches
 
-CONFIG_MAPS: Final = Resource("v1", "ConfigMap", "configmaps")
 GATEWAY_KINDS: Final = {name: kind for name, kind in KINDS.items() if kind.feature}
 KEPT_IF_INVALID: Final = ("GatewayClass", "IngressClass", "CiliumGatewayClassConfig", "Gateway", "BackendTLSPolicy")
 """Kinds whose last valid version stays, because other objects would stop working or lose TLS."""

@@ -15,12 +15,11 @@ from services.kubernetes.api.client import Client, Request
 from services.kubernetes.api.errors import NotFound
 from services.kubernetes.api.objects import Part
 from services.kubernetes.api.reflector import Reflector
-from services.kubernetes.api.resources import NODES, PODS, Resource
+from services.kubernetes.api.resources import DEPLOYMENTS, NODES, PODS, Resource
 from services.kubernetes.manager.config import Config
 from services.kubernetes.manager.objects import (
     CILIA_SELECTOR,
     COMPONENT_LABEL,
-    DEPLOYMENTS,
     REPLICA_SETS,
     RESCUE_COMPONENT,
     SERVER_DEPLOYMENT,

@@ -12,10 +12,10 @@ from cilia.runtime.errors import Unavailable
 from services.kubernetes.api.client import Request
 from services.kubernetes.api.errors import Conflict
 from services.kubernetes.api.objects import Part
-from services.kubernetes.api.resources import PODS
+from services.kubernetes.api.resources import DEPLOYMENTS, PODS
 from services.kubernetes.manager.adoption import address_in, earlier_members
 from services.kubernetes.manager.context import Context, Inventory, reconcile
-from services.kubernetes.manager.objects import COMPONENT_LABEL, DEPLOYMENTS, RESCUE_COMPONENT, SERVER_DEPLOYMENT, Pod
+from services.kubernetes.manager.objects import COMPONENT_LABEL, RESCUE_COMPONENT, SERVER_DEPLOYMENT, Pod
 from services.kubernetes.manager.plan import Action, Change, MemberState, needs_member, next_change, reason_to_rebuild
 from services.kubernetes.manager.probes import EtcdMember, Health, Probes
 from services.kubernetes.manager.record import Member, Phase, Record, Stored, new_token

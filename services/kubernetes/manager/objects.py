@@ -9,7 +9,6 @@ from msgspec import field
 from services.kubernetes.api.objects import Part
 from services.kubernetes.api.resources import Resource
 
-DEPLOYMENTS: Final = Resource("apps/v1", "Deployment", "deployments")
 REPLICA_SETS: Final = Resource("apps/v1", "ReplicaSet", "replicasets")
 SERVER_DEPLOYMENT: Final = "cilia-server"
 CILIA_SELECTOR: Final = "app.kubernetes.io/name=cilia"

@@ -19,12 +19,11 @@ from cilia.runtime.concurrency.notify import finishes_within
 from services.kubernetes.api.client import Client, Request
 from services.kubernetes.api.objects import Metadata, Part
 from services.kubernetes.api.reflector import Reflector
-from services.kubernetes.api.resources import Resource
+from services.kubernetes.api.resources import CONFIG_MAPS
 from services.kubernetes.manager.config import Config, Ports
 
 log = logging.getLogger(__name__)
 
-CONFIG_MAPS: Final = Resource("v1", "ConfigMap", "configmaps")
 RECORD_FILE: Final = "record.json"
 ECHO_SECONDS: Final = 5.0
 

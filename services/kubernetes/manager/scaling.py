@@ -11,10 +11,10 @@ from typing import Final
 
 from services.kubernetes.api.client import Request
 from services.kubernetes.api.objects import Part
+from services.kubernetes.api.resources import DEPLOYMENTS
 from services.kubernetes.manager.context import Context, Inventory
 from services.kubernetes.manager.objects import (
     COMPONENT_LABEL,
-    DEPLOYMENTS,
     MERGE_PATCH,
     REPLICA_SETS,
     Deployment,

@@ -21,7 +21,7 @@ from cilia.store.kvstore import KvstoreError
 from services.kubernetes.api.client import Client, Request
 from services.kubernetes.api.errors import LeadershipLost
 from services.kubernetes.api.objects import Metadata, Object
-from services.kubernetes.api.resources import SECRETS, Resource
+from services.kubernetes.api.resources import CONFIG_MAPS, SECRETS
 from services.kubernetes.saved.pages import Entry, merge, pack, unpack
 
 HEAD: Final = "cilia-saved"
@@ -32,7 +32,6 @@ PART_BYTES: Final = 750_000
 """Size of a base's part. A Secret holds 1 MiB, and aiohttp warns of a larger request."""
 MAX_PARTS: Final = 32
 """Number of Secrets in a bank. The chart's Role lists their names."""
-_CONFIG_MAPS: Final = Resource("v1", "ConfigMap", "configmaps")
 
 
 class _Secret(msgspec.Struct, frozen=True):
@@ -80,7 +79,7 @@ class SecretCopy:
         """
         self._stored = await self._get(HEAD)
         listed = await self._client.call(
-            Request("GET", _CONFIG_MAPS.path(f"{self._namespace}/{SERVERS_CONFIG_MAP}")), _ConfigMap
+            Request("GET", CONFIG_MAPS.path(f"{self._namespace}/{SERVERS_CONFIG_MAP}")), _ConfigMap
         )
         try:
             current = msgspec.json.decode(listed.data.get(SERVERS_FILE, ""), type=Servers).epoch

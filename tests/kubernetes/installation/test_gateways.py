@@ -18,10 +18,10 @@ from laboratory.wait import wait_until, wait_while
 from services.kubernetes.api import optional
 from services.kubernetes.api.client import Request, connect_api
 from services.kubernetes.api.config import ApiConfig
-from services.kubernetes.api.resources import DEFINITIONS, ENDPOINT_SLICES, PODS, SERVICES, Resource
+from services.kubernetes.api.resources import DEFINITIONS, DEPLOYMENTS, ENDPOINT_SLICES, PODS, SERVICES, Resource
 from services.kubernetes.api.writer import Patch
 from services.kubernetes.definitions import resources as own
-from services.kubernetes.gateways.infrastructure import BUDGETS, DEPLOYMENTS, DUMMY_ADDRESS, ENDPOINTS
+from services.kubernetes.gateways.infrastructure import BUDGETS, DUMMY_ADDRESS, ENDPOINTS
 from tests.kubernetes.installation.chart import Json, containers, environment, render, values
 from tests.kubernetes.installation.check_run import CheckRun
 from tests.services.conftest import servers, stage  # noqa: F401

@@ -67,7 +67,7 @@ def test_a_port_forward_to_hubble_relay_serves_flows_only_with_a_certificate(
 
 @pytest.mark.skipif(not shutil.which("hubble"), reason="Cilium's client 'hubble' is not on PATH")
 def test_documented_hubble_cli_commands_work(installation: Installation, shop: Shop, tmp_path: Path) -> None:
-    section = (ROOT / "docs/guides/hubble.md").read_text().partition("## The hubble client")[2]
+    section = (ROOT / "docs/guides/hubble.md").read_text().partition("## The hubble client")[2].partition("\n##")[0]
     try:
         for script in section.split("```")[1::2]:
             printed = installation.cluster.run("env", f"--chdir={tmp_path}", "sh", "-ec", script)
