@@ -22,6 +22,8 @@ ABI: Final = Path("cilia/abi")
 ANCHOR: Final = "anchor_"
 SHARED: Final = re.compile(r"^enum \w+ \{|^const volatile ", re.MULTILINE)
 """Matches the headers of bpf/lib that Python needs: those with named enums or configuration."""
+WITH_OFFSETS: Final = ("ct_entry", "event", "flow_account", "flow_share", "policy_key", "policy_slot")
+"""The structs of which Python reads or writes single members."""
 
 
 def anchor_source(headers: Sequence[Path], root: Path) -> str:
@@ -52,7 +54,7 @@ def render(btf: ObjectBtf) -> dict[str, str]:
         "enums.py": render_enums(sorted(btf.enums(), key=lambda enum: enum.name)),
         "structs.py": render_structs(btf.structs()),
         "maps.py": render_maps(btf.maps()),
-        "offsets.py": render_offsets(btf.structs()),
+        "offsets.py": render_offsets(each for each in btf.structs() if each.name in WITH_OFFSETS),
         "defaults.py": render_defaults(one for one in btf.variables() if _is_configuration(one.name)),
     }
     return {name: _formatted(source) for name, source in sources.items()}
