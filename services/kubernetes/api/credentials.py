@@ -45,14 +45,13 @@ async def read_credentials(config: ApiConfig) -> Credentials:
 async def _from_kubeconfig(path: str) -> Credentials:
     from services.kubernetes.api.kubeconfig import read_kubeconfig  # pods save its memory
 
-    found, tls = await read_kubeconfig(path)
-    token = found.api_key.get("BearerToken")
+    found = await read_kubeconfig(path)
     return Credentials(
-        servers=(found.host or "",),
-        tls=tls,
-        server_name=found.tls_server_name,
+        servers=(found.server,),
+        tls=found.tls,
+        server_name=found.server_name,
         proxy=found.proxy,
-        headers={"Authorization": token.strip()} if token else {},
+        headers={"Authorization": found.authorization} if found.authorization else {},
     )
 
 

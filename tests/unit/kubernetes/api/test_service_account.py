@@ -29,6 +29,6 @@ async def test_service_account_gives_token_authority_and_cluster_ip(monkeypatch,
 def test_pods_do_not_load_the_kubeconfig_library(monkeypatch):
     monkeypatch.setenv("KUBERNETES_SERVICE_HOST", "127.0.0.1")
     imports = "import sys, services.kubernetes.__main__, services.kubernetes.manager.__main__"
-    assert "kubernetes_asyncio" not in subprocess.check_output(
+    assert "lightkube" not in subprocess.check_output(
         [sys.executable, "-c", f"{imports}; print(*sys.modules)"], text=True
     )
