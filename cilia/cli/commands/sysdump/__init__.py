@@ -29,7 +29,7 @@ COMMANDS: Final = {
     "workloads.txt": ("get", "deployments,daemonsets,pods,leases", ALL_COMPONENTS, "--output=wide"),
     "events.txt": ("get", "events", "--output=wide"),
     "servers.yaml": ("get", f"configmap/{SERVERS_CONFIG_MAP}", "--ignore-not-found", "--output=yaml"),
-    "servers.log": ("logs", f"{ALL_COMPONENTS},{COMPONENT_LABEL} in (server,nats,etcd)", *_LOG_OPTIONS),
+    "servers.log": ("logs", f"{ALL_COMPONENTS},{COMPONENT_LABEL}=server", *_LOG_OPTIONS),
 }
 """File name -> kubectl's arguments. None reads a Secret or a pod's environment."""
 
