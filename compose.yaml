@@ -120,7 +120,7 @@ services:
     command: cilia pki authorize etcd:2379 --timeout 10m
     depends_on: {etcd: *ready}
     volumes: [{<<: *tls, target: /pki/keeper, volume: {subpath: keeper}}]
-  # For a client on the host: eval "$(docker compose run --rm -T credentials)" (docs/reference/credentials.md).
+  # For a client on the host: eval "$(docker compose run --rm -T credentials)" (docs/reference/integration.md).
   credentials:
     <<: *pki
     profiles: [credentials]
@@ -283,7 +283,7 @@ services:
     labels: {cilia.node: node2, cilia.dns: cilia, cilia.namespace: shop, cilia.label.app: catalog, cilia.label.tier: backend}
 
   # The profile `mesh`: a second cluster, west, which has one node and is connected to the first
-  # (docs/guides/mesh-setup.md).
+  # (docs/guides/mesh.md).
   mesh:
     <<: *replicas
     profiles: [mesh]

@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: (GPL-2.0-only OR BSD-2-Clause) */
-/* The egress gateways of local pods (docs/internals/egress-source.md).
+/* The egress gateways of local pods (docs/internals/egress-gateway.md).
  *
  * Writer: the agent. Readers: from_pod and from_overlay, when they evaluate a flow to the world.
  * Lifetime: pinned; outlives the agent. Both maps are empty while the feature is off. */

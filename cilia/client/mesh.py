@@ -26,7 +26,7 @@ async def call_mesh(session: Session, call: Call[Q, R], message: Q) -> R:
         try:
             return await session.call(call, message, timeout=REPLY_SECONDS)
         except NoResponders:
-            reason = "no replica is running, or none is the leader; see docs/guides/mesh-setup.md to start it"
+            reason = "no replica is running, or none is the leader; see docs/guides/mesh.md to start it"
         except Unavailable as error:
             reason = error.reason
         except Refused as refused:

@@ -1,4 +1,4 @@
-"""The host firewall's table, calls and messages (docs/internals/host-versions.md).
+"""The host firewall's table, calls and messages (docs/internals/host-firewall.md).
 
 A *host version* is the immutable set of host policy specs that select a node. Its number is a
 subject of the table RESOLVED. The policy component assigns a version to each node. The node's agent

@@ -1,4 +1,4 @@
-"""The etcd keys by which components learn what the saved state has (docs/internals/saved-state.md).
+"""The etcd keys by which components learn what the saved state has (docs/internals/servers.md).
 
 =================================  ================================================  ==============
 key                                value                                             writer

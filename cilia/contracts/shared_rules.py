@@ -3,7 +3,7 @@
 The shard SHARED_RULES has the specs with wide subjects. A *layered* subject's shard has its other
 specs and the row RULES_REFERENCE. An agent combines these two layers into policy map entries
 (cilia/model/policy/engine/combination.py), and programs none of their rows. A shard without the
-reference is complete. See docs/internals/shared-rules.md.
+reference is complete. See docs/internals/policy-forms.md.
 """
 
 from collections.abc import Mapping

@@ -1,4 +1,4 @@
-# Overrides compose.yaml for Docker Desktop (docs/getting-started/compose-cluster.md).
+# Overrides compose.yaml for Docker Desktop (docs/getting-started/docker.md).
 services:
   # Agents see the network namespaces of new containers by mount propagation, which is off in Docker
   # Desktop's virtual machine. This turns it on until the virtual machine restarts.

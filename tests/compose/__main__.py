@@ -56,7 +56,7 @@ PKI_COMMANDS: Final = [
 ]
 """Commands that renew all certificates, revoke a node's, and let it in again."""
 MESH_COMMANDS: Final = (
-    (ROOT / "docs/guides/mesh-setup.md").read_text().partition("## With Docker")[2].split("```")[1].splitlines()[1:]
+    (ROOT / "docs/guides/mesh.md").read_text().partition("## With Docker")[2].split("```")[1].splitlines()[1:]
 )
 STRANGER: Final = Path(__file__).with_name("stranger.py").read_text()
 ARCHIVE: Final = next(

@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: (GPL-2.0-only OR BSD-2-Clause) */
-/* Egress gateway stages at the pod's node (docs/internals/egress-source.md). Only from_pod and
+/* Egress gateway stages at the pod's node (docs/internals/egress-gateway.md). Only from_pod and
  * from_overlay have them. The policy stage keeps the other programs from rebuilding the entry of
  * such a flow. */
 #pragma once

@@ -1,7 +1,7 @@
 """Delays the response to a user's change until the saved state has it.
 
 If saving takes too long, the change becomes a source that the agents remember. A rebuild from an
-older copy then waits for an admin (docs/internals/saved-state.md).
+older copy then waits for an admin (docs/internals/servers.md).
 """
 
 import asyncio

@@ -1,1 +1,1 @@
-"""Stores past flows on disk, with the state that explains them (docs/guides/history.md)."""
+"""Stores past flows on disk, with the state that explains them (docs/guides/hubble.md)."""

@@ -1,6 +1,6 @@
 """Maintains the *export*: the part of the local etcd that remote clusters may read.
 
-See docs/internals/mesh-exports.md for the design.
+See docs/internals/mesh.md for the design.
 
 ========  ========================================================================================
 choice    selects the nodes, identities, pods and backends to export; no I/O

@@ -9,6 +9,6 @@ each export passes through these modules::
     admission  validates the rows, and enforces quotas
     store      writes the accepted rows, and the cluster status that ``timers`` computes
 
-A remote cluster is not trusted (docs/internals/mesh-imports.md). A row is identified by its key
+A remote cluster is not trusted (docs/internals/mesh.md). A row is identified by its key
 relative to the export, such as ``endpoints/node1/7``.
 """

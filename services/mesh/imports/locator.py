@@ -1,4 +1,4 @@
-"""Finds the current gateways of a remote cluster (docs/internals/mesh-gateways.md)."""
+"""Finds the current gateways of a remote cluster (docs/internals/mesh.md)."""
 
 import asyncio
 from collections.abc import AsyncIterator, Callable, Iterable

@@ -1,4 +1,4 @@
-"""Stores where the gateways of remote clusters have moved (docs/internals/mesh-gateways.md)."""
+"""Stores where the gateways of remote clusters have moved (docs/internals/mesh.md)."""
 
 import asyncio
 import logging

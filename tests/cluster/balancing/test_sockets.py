@@ -53,7 +53,7 @@ def test_host_sockets_are_destroyed_before_backend_removal_is_acknowledged(site:
 
 
 def test_node_local_dns_cache_serves_forwards_and_fails_over(site: Site) -> None:
-    """A node-local DNS cache works with the two services described in docs/guides/sockets.md."""
+    """A node-local DNS cache works with the two services described in docs/guides/services.md."""
     upstream = site.targets(site.expose("upstream", selector={"name": "web2"}), Kind.CLUSTER_IP)
     check = {"": "tcp", "-interval": "1s", "-timeout": "1s", "-fall": "1"}
     annotations = {f"service.cilia.io/health-check{name}": value for name, value in check.items()}

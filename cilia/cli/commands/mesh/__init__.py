@@ -1,4 +1,4 @@
-"""``cilia mesh``: connections with other clusters (docs/guides/mesh-setup.md)."""
+"""``cilia mesh``: connections with other clusters (docs/guides/mesh.md)."""
 
 from cilia.cli.commands.arguments import Parsers, add_group
 from cilia.cli.commands.mesh import check, connect, disconnect, invitations, status

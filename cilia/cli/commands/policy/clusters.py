@@ -65,7 +65,7 @@ def add_clusters(parser: argparse.ArgumentParser) -> None:
     """Add ``--clusters``."""
     summary = (
         "clusters to change, comma-separated, or 'all' for the mesh; if one fails, the others are reverted "
-        "(docs/guides/mesh-setup.md)"
+        "(docs/guides/mesh.md)"
     )
     parser.add_argument("--clusters", type=lambda text: text.split(","), metavar="NAMES", help=summary)
 

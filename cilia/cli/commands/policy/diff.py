@@ -175,7 +175,7 @@ def print_diff(output: Output, found: PolicyDiff) -> None:
         inform(
             f"{count(of_requests, 'flow')} uncertain: "
             "the verdict depends on HTTP requests, which are recorded only while a port is proxied, "
-            "and without host, headers and query (docs/guides/http-tools.md)"
+            "and without host, headers and query (docs/guides/http.md)"
         )
 
 

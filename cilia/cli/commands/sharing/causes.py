@@ -107,7 +107,7 @@ def _check_service(sharing: Sharing, mesh: MeshReport | None) -> Iterator[Reason
             yield Cause.NOT_GLOBAL, f"the Service is not global; set {GLOBAL}: 'true' to use the backends of {names}"
         return
     if mesh is None:
-        yield Cause.UNREACHABLE, "the mesh component does not respond; see docs/guides/mesh-setup.md to start it"
+        yield Cause.UNREACHABLE, "the mesh component does not respond; see docs/guides/mesh.md to start it"
     elif not mesh.remotes and not choices.clusters:
         yield Cause.NOT_CONNECTED, "no remote cluster is connected; 'cilia mesh connect' adds one"
     elif set(choices.clusters) == {mesh.membership.name}:

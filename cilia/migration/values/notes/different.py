@@ -97,7 +97,7 @@ _DEPLOYMENT: Final = (
         "ipam.operator.autoCreateCiliumPodIPPools.*",
     ),
     (
-        "in a mesh, a selector without a cluster matches only local pods; see docs/guides/mesh-policy.md",
+        "in a mesh, a selector without a cluster matches only local pods; see docs/guides/mesh.md",
         "clustermesh.policyDefaultLocalCluster=true",
     ),
     (
@@ -129,7 +129,7 @@ _MONITORING: Final = (
     ("Events report the flows that policy denies, at Cilia's own rate", "hubble.dropEventEmitter: interval reasons"),
     ("not converted; see the settings log.level and log.format", "logOptions.*"),
     (
-        "Hubble is not exposed outside the cluster; see docs/guides/kubernetes-hubble.md",
+        "Hubble is not exposed outside the cluster; see docs/guides/hubble.md",
         "hubble: relay.service.type=clusterip ui.service.type=clusterip ui.ingress.enabled=false",
         "hubble.ui.standalone.enabled=false",
     ),

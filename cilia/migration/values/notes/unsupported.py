@@ -80,7 +80,7 @@ _NETWORK: Final = (
         "eni.enabled=false azure.enabled=false alibabacloud.enabled=false gke.enabled=false aksbyocni.enabled=false",
     ),
     (
-        "other clusters are unreachable until they run Cilia and you run 'cilia mesh connect'; see docs/guides/mesh-setup.md",
+        "other clusters are unreachable until they run Cilia and you run 'cilia mesh connect'; see docs/guides/mesh.md",
         "clustermesh: useAPIServer=false config.enabled=false",
     ),
     (

@@ -2,7 +2,7 @@
 
 A later version may have written the policy, or the value may be damaged. The readable parts keep
 their effect. An unreadable part is replaced by a stricter one: the policy applies to more pods, a
-deny rule denies more traffic, or an allow rule is dropped. See docs/reference/refused-policies.md.
+deny rule denies more traffic, or an allow rule is dropped. See docs/reference/policy.md.
 """
 
 import json

@@ -1,4 +1,4 @@
-"""Sends the flows of selected local pods to egress gateways (docs/internals/egress-source.md)."""
+"""Sends the flows of selected local pods to egress gateways (docs/internals/egress-gateway.md)."""
 
 import asyncio
 from collections.abc import Iterable, Iterator
