@@ -1,22 +1,11 @@
 """Formats names, counts, times and sizes for display. No I/O."""
 
-from collections.abc import Iterable
 from datetime import datetime
-from typing import Final
-
-MAX_NAMES: Final = 3
-"""Number of names that a list shows. Further names are only counted."""
 
 
 def join_addresses(*addresses: str) -> str:
     """Join the non-empty addresses with commas."""
     return ",".join(filter(None, addresses))
-
-
-def join_few(names: Iterable[str], shown: int = MAX_NAMES) -> str:
-    """Return the first few names, and the number of the others."""
-    listed = [*names]
-    return ", ".join(listed[:shown]) + (f" and {len(listed) - shown} more" if len(listed) > shown else "")
 
 
 def count(number: int, thing: str) -> str:

@@ -23,6 +23,7 @@ from cilia.migration.gitops.repository import KUSTOMIZATION_NAMES, RELEVANT_RE, 
 from cilia.migration.report import Cluster
 from cilia.migration.values.given import Installation, unread_values
 from cilia.migration.variables import Variables, find_variables
+from cilia.runtime.text.lists import join_few
 
 
 @dataclass(slots=True)
@@ -172,7 +173,7 @@ def _assign(parts: Sequence[_Part]) -> list[Cluster]:
 def _join_parts(installation: Installation | None, parts: Sequence[_Part]) -> Cluster:
     unread = [each for part in parts for each in part.unread]
     if charts := {name: source for part in parts for name, source in part.charts.items()}:
-        names = ", ".join(sorted(charts)[:5]) + (f" and {len(charts) - 5} more" if len(charts) > 5 else "")
+        names = join_few(sorted(charts), 5)
         detail = f"not checked: the policies, Services and routes in the charts {names}; check the cluster"
         unread.append(MigrationFinding(Support.UNKNOWN, "charts", detail, charts[min(charts)]))
     return Cluster(installation, [at for part in parts for at in part.documents], unread)

@@ -40,6 +40,7 @@ from cilia.contracts.messages import Empty
 from cilia.runtime.concurrency.backoff import Backoff
 from cilia.runtime.diagnostics.metrics import Metrics, Series
 from cilia.runtime.errors import NoResponders, Refused, Unavailable
+from cilia.runtime.text.lists import join_few
 from cilia.store.kvstore import Compare
 from services.ipam.cache import IpamCache
 from services.ipam.encryption import lockstep, steps
@@ -301,8 +302,7 @@ class EncryptionLeader:
 
 def _skip_warnings(plan: Plan) -> Iterator[str]:
     if plan.skipped:
-        more = f" and {len(plan.skipped) - MAX_NAMES} more" if len(plan.skipped) > MAX_NAMES else ""
         yield (
-            f"the change of encryption skipped {', '.join(plan.skipped[:MAX_NAMES])}{more}: "
+            f"the change of encryption skipped {join_few(plan.skipped, MAX_NAMES)}: "
             "their pods may be unreachable until they catch up"
         )

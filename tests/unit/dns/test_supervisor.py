@@ -20,7 +20,7 @@ PROGRAM = f"""#!{sys.executable}
 import asyncio, os, socket, sys
 from pathlib import Path
 from cilia.runtime.errors import Failure
-from services.dns import role, supervisor, worker
+from services.dns import role, supervisor
 
 class PidRole(role.Role):
     text = None
@@ -47,7 +47,7 @@ class PidRole(role.Role):
         self.listener.close()
 
 os.chdir(sys.argv[2])
-worker.BEAT_SECONDS = supervisor.BEAT_SECONDS = 0.3
+supervisor.HEARTBEAT_SECONDS = 0.3
 supervisor.supervise_roles(Path(), {{"{PROXY_FILE}": PidRole}})
 """
 

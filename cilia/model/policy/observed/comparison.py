@@ -24,6 +24,7 @@ from cilia.model.policy.observed.families import choose_family
 from cilia.model.policy.observed.flows import ObservedFlow, name_of
 from cilia.model.policy.observed.node_ends import NodeEnds
 from cilia.model.policy.observed.uncertainty import find_uncertainty, may_allow_more
+from cilia.runtime.text.lists import join_few
 
 SOME_NODES: Final = "only for some node addresses"
 PARTLY_DENIED: Final = f"denied {SOME_NODES}"
@@ -265,8 +266,7 @@ def find_denied_clients(
         for flow in clients[gateway]:
             if denied := find_new(flow.source) & ~find_old(flow.source):
                 names = sorted({name_of(each.destination) for at, each in enumerate(used) if denied >> at & 1})
-                more = f" and {len(names) - MAX_NAMED} more" if len(names) > MAX_NAMED else ""
-                yield flow, f"{THROUGH_GATEWAY} {', '.join(names[:MAX_NAMED])}{more}"
+                yield flow, f"{THROUGH_GATEWAY} {join_few(names, MAX_NAMED)}"
 
 
 def _nothing(_: RecordedPeer) -> int:

@@ -22,6 +22,7 @@ from cilia.model.policy.observed.flows import ObservedFlow, merge_flows, name_of
 from cilia.model.policy.observed.lookups import DnsRules, plan_lookups
 from cilia.model.policy.observed.proof import Proposal, verify_policies
 from cilia.model.policy.observed.proposal import Json, WorkloadFilter, build_ports, make_policies
+from cilia.runtime.text.lists import join_few
 
 PRIVATE: Final = tuple(
     map(
@@ -156,8 +157,7 @@ def _describe_left_out(reason: str, flows: Sequence[ObservedFlow]) -> Iterator[s
         peers.setdefault(f"{flow.packet} {way}", {})[name_of(peer)] = None
     yield f"LEFT OUT, because {reason}:"
     for port, names in [*peers.items()][:MAX_LISTED_PORTS]:
-        more = f" and {len(names) - MAX_LISTED_PEERS} more" if len(names) > MAX_LISTED_PEERS else ""
-        yield f"  {port} {', '.join([*names][:MAX_LISTED_PEERS])}{more}"
+        yield f"  {port} {join_few(names, MAX_LISTED_PEERS)}"
     if len(peers) > MAX_LISTED_PORTS:
         yield f"  and {len(peers) - MAX_LISTED_PORTS} more ports"
 

@@ -154,6 +154,13 @@ def test_cli_help_imports_no_heavy_libraries() -> None:
     assert not {"asyncio", "msgspec", "nats", "yaml"} & set(imported)
 
 
+def test_no_subprocess_imports_modules_from_the_current_directory() -> None:
+    root = Path(__file__).parents[4]
+    sources = (path for folder in ("cilia", "services") for path in (root / folder).rglob("*.py"))
+    without_safe_path = re.compile(r'(sys\.executable|"python3?"),\s*"-m"')
+    assert [path for path in sources if without_safe_path.search(path.read_text())] == []
+
+
 def test_cli_exits_quietly_on_broken_pipe() -> None:
     reader, writer = os.pipe()
     os.close(reader)
