@@ -13,6 +13,7 @@ from tools.reference import (
     limits,
     metrics,
     settings,
+    variables,
 )
 from tools.tree import ROOT
 
@@ -43,3 +44,4 @@ if __name__ == "__main__":
     asyncapi.FILE.write_text(asyncapi.render())
     chart.FILE.write_text(chart.render())
     kinds.CHART_FILE.write_text(kinds.render_chart_file())
+    variables.FILE.write_text(variables.render())
