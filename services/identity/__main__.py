@@ -46,11 +46,7 @@ async def run(config: Config) -> None:
     numbers, label_filter = identity_range(config.numbering, config.identities), read_label_filter(config.labels)
     keys, metrics, collected = Keys(config.cluster), Metrics(), GCCounters()
     cache = IdentityCache(keys, config.numbering, cidrs_match_nodes="nodes" in config.policy_cidr_match_mode)
-    metrics.count("identity_gc", collected)
-    text = "identities allocated in this cluster"
-    metrics.gauges("cilium_identity", text, lambda: [({"type": "cluster_local"}, len(cache.identities))])
-    text = "identities that remain in the old range after a change of the cluster ID"
-    metrics.gauge("stray_identities", text, lambda: len(cache.strays))
+    _register_metrics(metrics, cache, collected)
     async with open_resources("identity", config) as resources:
         bus, etcd, election = resources.bus, resources.etcd, resources.election
         await store_numbering(etcd, keys, config.numbering, config.previous_numbering)
@@ -103,6 +99,14 @@ async def run(config: Config) -> None:
             withheld=(IDENTITY_OWNERS,),
         )
         await owner.run()
+
+
+def _register_metrics(metrics: Metrics, cache: IdentityCache, collected: GCCounters) -> None:
+    metrics.count("identity_gc", collected)
+    text = "identities allocated in this cluster"
+    metrics.gauges("cilium_identity", text, lambda: [({"type": "cluster_local"}, len(cache.identities))])
+    text = "identities that remain in the old range after a change of the cluster ID"
+    metrics.gauge("stray_identities", text, lambda: len(cache.strays))
 
 
 def main() -> NoReturn:
