@@ -10,12 +10,12 @@ from cilia.contracts.layer7 import Layer7Rule
 from cilia.envoy.access_log import MAX_LINE, MAX_PATH
 from cilia.model.http.files import ACCESS_LOG, LogSettings
 from laboratory.wait import block_until
-from tests.proxy.resources.conftest import listening, port, rig, server
+from tests.proxy.resources.conftest import listening, port, program, rig, server
 from tests.proxy.resources.peers import accept, ask, read_until, request
 from tests.proxy.resources.rig import CLIENT, SERVER, SETTINGS, allow
 from tests.unit.agent.core.flows.access_log import Pipeline
 
-__all__ = ["listening", "port", "rig", "server"]
+__all__ = ["listening", "port", "program", "rig", "server"]
 
 
 async def flows_of(rig, port, lines):
