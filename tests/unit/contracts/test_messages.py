@@ -19,8 +19,6 @@ from tests.property.examples import examples
 from tests.unit.contracts.drawing import MESSAGES, enum_in, fields_where, for_each, is_required, sample_of, structs_of
 
 every_message = for_each(MESSAGES)
-COPIES = {("Mismatch", "end"): "criterion", ("Mismatch", "what"): "kind"}
-"""Fields that repeat a required field under its old name."""
 CHOICES = [
     (kind, name, choice)
     for kind in MESSAGES
@@ -82,8 +80,6 @@ def test_omitted_message_fields_take_defaults(kind: type[Struct]) -> None:
     for field in fields(kind):
         if field.name in required:
             assert getattr(found, field.name) == getattr(message, field.name)
-        elif original := COPIES.get((kind.__name__, field.name)):
-            assert getattr(found, field.name) == getattr(message, original)
         elif field.default is not msgspec.NODEFAULT:
             assert getattr(found, field.name) == field.default
         else:
