@@ -33,7 +33,7 @@ images: ## build the images REGISTRY/cilia, cilia-etcd and cilia-nats; needs onl
 	@tools/images
 
 test: setup ## run the fast tests: unit, property and BPF tests, short cases of the slow ones, and two smoke clusters
-	@$(PYTHON) -m pytest $(PARALLEL) $$($(PYTHON) -m tools.suites --slow | sed 's/^/--ignore=/')
+	@$(PYTHON) -m pytest $(PARALLEL) -p tests.without_slow
 
 test-all: setup ## run every test suite, or only SUITES="mesh cni"; RESUME=1 skips those that passed on this commit
 	@$(PYTHON) -m tools.suites $(if $(filter-out 0,$(RESUME)),--resume) $(SUITES)

@@ -10,7 +10,7 @@ from collections.abc import Mapping, Sequence
 from pathlib import Path
 from typing import Final
 
-from tools.suites.catalog import SLOW_TESTS, SUITES, InCi, Suite
+from tools.suites.catalog import SUITES, InCi, Suite
 from tools.suites.changes import UnknownRevision, list_files, read_changes
 from tools.suites.isolation import CannotIsolate
 from tools.suites.membership import problems
@@ -99,7 +99,6 @@ def main(argv: Sequence[str] | None = None, suites: Sequence[Suite] = SUITES, ro
     which.add_argument("--plan", action="store_true", help="print which suites --ci would run, and why")
     which.add_argument("--list", action="store_true", help="list the suites and when CI runs them")
     which.add_argument("--check", action="store_true", help="check that every test and package has a suite")
-    which.add_argument("--slow", action="store_true", help="list the test files that make test leaves to other suites")
     parser.add_argument("--base", metavar="REVISION", help="choose by the changes since this commit (or set CI_BASE)")
     parser.add_argument("--resume", action="store_true", help="skip the suites that have passed on this commit")
     options, by_name = parser.parse_args(argv), {suite.name: suite for suite in suites}
@@ -107,14 +106,11 @@ def main(argv: Sequence[str] | None = None, suites: Sequence[Suite] = SUITES, ro
         parser.error(f"unknown suite {unknown[0]!r}; choose from {', '.join(by_name)}")
     if options.base and not (options.ci or options.plan):
         parser.error(f"--base {options.base} needs --ci or --plan")
-    if options.resume and (options.ci or options.plan or options.list or options.check or options.slow):
+    if options.resume and (options.ci or options.plan or options.list or options.check):
         parser.error("--resume can be combined only with names of suites")
     if options.list:
         for suite in suites:
             print(f"{suite.name:<16}{suite.minutes:4g} min  {WHEN_IN_CI[suite.in_ci]:<27}{suite.summary}")
-        return 0
-    if options.slow:
-        print(*SLOW_TESTS, sep="\n")
         return 0
     if options.check:
         return check(suites, root)
