@@ -122,7 +122,7 @@ SUITES: Final = _with_paths(
         "tooling",
         "the tools, the benchmarks, the laboratory, and the manual against the code",
         f"{_PARALLEL_PYTEST} {' '.join(_SLOW['tooling'])}",
-        minutes=1.5,
+        minutes=1,
         in_ci=InCi.ALWAYS,
         tests=_SLOW["tooling"],
     ),
@@ -155,9 +155,9 @@ SUITES: Final = _with_paths(
     ),
     Suite(
         "datapath",
-        "the BPF programs under random packets, policies and swaps; map migrations",
+        "the BPF programs under random packets, policies and swaps; Services, DNS, full tables and map migrations",
         f"{_PARALLEL_PYTEST} {' '.join(_SLOW['datapath'])}",
-        minutes=1,
+        minutes=1.5,
         tests=_SLOW["datapath"],
     ),
     Suite(
