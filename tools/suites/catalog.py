@@ -162,8 +162,9 @@ SUITES: Final = _with_paths(
     ),
     Suite(
         "properties",
-        "all property tests with their full number of examples",
-        f"CILIA_EXAMPLES=1 {_PARALLEL_PYTEST} tests/property && CILIA_EXAMPLES=1 pytest -m hypothesis tests/unit",
+        "all property tests with their full number of examples; the policy engine against the corpus",
+        f"CILIA_EXAMPLES=1 {_PARALLEL_PYTEST} tests/property {' '.join(_SLOW['properties'])} && "
+        "CILIA_EXAMPLES=1 pytest -m hypothesis tests/unit",
         minutes=1,
         tests=_SLOW["properties"],
     ),

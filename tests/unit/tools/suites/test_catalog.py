@@ -18,7 +18,7 @@ def test_every_test_of_this_repository_is_in_exactly_one_suite():
 def test_each_test_that_make_test_leaves_out_is_in_the_command_of_a_suite_that_ci_can_choose():
     words = {word for suite in SUITES if suite.in_ci is not InCi.NEVER for word in suite.command.split()}
     assert SLOW_TESTS
-    assert [path for path in SLOW_TESTS if not words & {path, path.rpartition("/")[0]}] == []
+    assert [path for path in SLOW_TESTS if path not in words] == []
 
 
 def test_kubernetes_test_suites_together_run_every_scenario():
