@@ -89,7 +89,6 @@ def attach_all(objects: LoadedObject, pins: Path, points: Sequence[AttachPoint],
     Raises:
         KernelError, OSError: The kernel refuses to attach a program.
     """
-    _pin_dns_inspector(objects, pins)
     with_filters = [point for point in points if not _attach_link(objects, pins, point)]
     for point in with_filters:
         try:
@@ -105,7 +104,7 @@ def attach_all(objects: LoadedObject, pins: Path, points: Sequence[AttachPoint],
         drop_filters(control, {(point.ifindex, point.side) for point in with_filters})
 
 
-def _pin_dns_inspector(objects: LoadedObject, pins: Path) -> None:
+def pin_dns_inspector(objects: LoadedObject, pins: Path) -> None:
     """Pin the program that the DNS proxy runs, atomically in place of its predecessor."""
     fresh = pins / f"{INSPECT_DNS}_next"
     fresh.unlink(missing_ok=True)

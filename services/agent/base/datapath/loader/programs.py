@@ -35,6 +35,7 @@ from services.agent.base.datapath.loader.attachments import (
     attached_program,
     drop_links,
     drop_pod_links,
+    pin_dns_inspector,
 )
 from services.agent.base.datapath.loader.auxiliary import AuxiliaryBpfObject
 from services.agent.base.datapath.loader.datapath import install_datapath, load_auxiliary, load_datapath, needs_reload
@@ -223,6 +224,7 @@ class Programs:
             # from_pod goes last, because it routes only to devices that cilia_devices lists.
             control.replace_block_filter(self._blocks.egress, objects.program(TO_POD).fileno(), TO_POD)
             with updating_devices(objects, self._devices.entries):
+                pin_dns_inspector(objects, self._pins)
                 attach_all(objects, self._pins, self._points, control)
             control.replace_block_filter(self._blocks.ingress, objects.program(FROM_POD).fileno(), FROM_POD)
         self._attached = objects
