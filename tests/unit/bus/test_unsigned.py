@@ -1,4 +1,4 @@
-"""Requests without the caller's name in the subject: served only on a bus without TLS."""
+"""A signed request is served only on a subject that ends with its caller's name."""
 
 import asyncio
 import json
@@ -32,7 +32,7 @@ async def ask(client, subject, **request):
                 await asyncio.sleep(0.02)
 
 
-async def test_without_tls_author_in_nats_subject_must_match_request_if_present(tmp_path):
+async def test_without_tls_author_in_nats_subject_must_be_present_and_match_request(tmp_path):
     with start_nats(tmp_path) as server:
         async with (
             connect_bus(BusConfig(urls=(server.url,)), cluster="test", name="policy.a") as bus,
@@ -40,8 +40,9 @@ async def test_without_tls_author_in_nats_subject_must_match_request_if_present(
         ):
             serving = asyncio.create_task(serve(bus, "policy", {"apply": (ApplyPolicies, apply)}))
             try:
-                assert (await ask(client, SUBJECT, text="", author="Ann Lee"))["ok"]["message"] == "Ann Lee"
-                assert (await ask(client, SUBJECT, text=""))["ok"]["message"] == ""
+                assert (await ask(client, f"{SUBJECT}.ann", text="", author="ann"))["ok"]["message"] == "ann"
+                with pytest.raises(nats.errors.NoRespondersError):
+                    await client.request(SUBJECT, b'{"text": "", "author": "ann"}', timeout=30)
                 assert (await ask(client, f"{SUBJECT}.bob", text="", author="ann"))["problem"]["code"] == "forbidden"
             finally:
                 await end(serving)
