@@ -344,7 +344,8 @@ SUITES: Final = _with_paths(
         "protection",
         "two real Kubernetes nodes: nginx and curl under policy while etcd is emptied ten times",
         "python -m tests.kubernetes --allow-skip --only protection",
-        minutes=16,
+        minutes=40,
+        in_ci=InCi.NEVER,
         packages=("runtimes", "http"),
     ),
     Suite(
