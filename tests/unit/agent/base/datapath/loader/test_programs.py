@@ -125,6 +125,7 @@ class Setting:
         self.made: list[str] = []
         monkeypatch.setattr(module, "TrafficControl", lambda: self.control)
         monkeypatch.setattr(module, "attach_all", self._attach_all)
+        monkeypatch.setattr(module, "pin_dns_inspector", lambda *_: None)
         monkeypatch.setattr(module, "attached_program", lambda _, point: self.links.get(point.pin, 0))
         monkeypatch.setattr(module, "has_device", lambda _: True)
         monkeypatch.setattr(module, "updating_devices", lambda *_: nullcontext())
