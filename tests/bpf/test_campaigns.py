@@ -1,4 +1,4 @@
-"""One short run of each random campaign. The suites fuzz, agreement and swaps run them at length."""
+"""One short run of each random campaign. The suites fuzz, agreement and swaps run longer ones."""
 
 from cilia.abi.enums import DropReason
 from tests.bpf.agreement import campaign as agreement
