@@ -23,7 +23,8 @@ def merge_components(layout: Layout, commands: Commands, replicas: int) -> Comma
         command = [sys.executable, "-P", "-m", "services.control_plane", "--components", ",".join(names)]
         command += [HEALTH_FLAG, f"{layout.hub_address}:{FIRST_HEALTH_PORT + replica - 1}"]
         for name in names:
-            _, (_python, _option, _module, *words) = rest.pop(f"service/{name}-{replica}")
+            _, separate = rest.pop(f"service/{name}-{replica}")
+            words = separate[separate.index(f"services.{name}") + 1 :]
             for flag, value in zip(words[::2], words[1::2], strict=True):
                 command += [f"--{name}.{flag.removeprefix('--')}", value]
         merged[f"{CONTROL_PLANE}-{replica}"] = (layout.hub, tuple(command))
