@@ -11,6 +11,7 @@ import pytest
 from cilia.cli.localcluster.layout import Layout
 from cilia.cli.localcluster.processes import HEALTH_FLAG, SERVICES, commands, kill, terminate
 from cilia.cli.localcluster.procfs import is_running, start_time
+from cilia.cli.localcluster.single_process import merge_components
 from cilia.cli.localcluster.state import StartedProcess, UnderlayNode
 from cilia.contracts.ids import NodeName
 from cilia.runtime.pki.directory import PkiDirectory
@@ -103,3 +104,9 @@ def test_local_cluster_passes_component_settings_to_each_replica() -> None:
     found = commands(LAYOUT, NODES, 2, "", {}, {"ipam": {"stale-seconds": "2"}}, None)
     ours = {name for name, (_, command) in found.items() if ("--stale-seconds", "2") in pairwise(command)}
     assert ours == {"service/ipam-1", "service/ipam-2"}
+
+
+def test_single_process_gets_the_flags_of_each_component_under_its_name() -> None:
+    merged = merge_components(LAYOUT, commands(LAYOUT, NODES, 1, "", {}, {"ipam": {"stale-seconds": "7"}}, None), 1)
+    _, command = merged["service/control-plane-1"]
+    assert (flag(command, "ipam.stale-seconds"), flag(command, "policy.cluster")) == ("7", "one")
