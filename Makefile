@@ -7,7 +7,7 @@ C_SOURCES := $(wildcard bpf/*.c bpf/*/*.c bpf/*/*.h bpf/*/*/*.h services/proxy/n
 unexport PYTHONDONTWRITEBYTECODE
 
 # Tests mostly wait for processes and for the kernel, so more workers than CPUs are useful.
-PARALLEL := -n 4 --dist loadfile --no-loadscope-reorder
+PARALLEL := -n 3 --dist loadfile --no-loadscope-reorder
 
 .PHONY: help setup build demo dist packages images test test-all suites plan test-cluster test-page pictures compose kubernetes scan simulation screens reference abi complexity kernels kernels-arm64 format check bench proofs clean
 

@@ -1,6 +1,6 @@
 """Runs the tests that depend on etcd's behaviour against the newest etcd in Debian.
 
-``make test`` runs the same tests against the installed etcd. The tests find etcd on PATH, so
+Other suites run the same tests against the installed etcd. The tests find etcd on PATH, so
 another version needs only its directory: ``python -m tests.etcd_versions --programs DIRECTORY``.
 """
 

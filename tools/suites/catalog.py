@@ -155,7 +155,7 @@ SUITES: Final = _with_paths(
     ),
     Suite(
         "datapath",
-        "the BPF programs under random packets, policies and swaps; Services, DNS, full tables and map migrations",
+        "the BPF programs, packet by packet and under random packets, policies and swaps; full tables; map migrations",
         f"{_PARALLEL_PYTEST} {' '.join(_SLOW['datapath'])}",
         minutes=1.5,
         tests=_SLOW["datapath"],
