@@ -69,7 +69,10 @@ class PrintingReporter(LogReporter):
 
 
 async def run(config: Config, reporter: PrintingReporter) -> None:
-    """Connect to the bus, and serve until cancelled."""
+    """Connect to the bus, and serve until cancelled. SIGTERM cancels, so the socket is removed."""
+    task = asyncio.current_task()
+    assert task is not None
+    asyncio.get_running_loop().add_signal_handler(signal.SIGTERM, task.cancel)
     principal = identify(config.nats.credentials)
     text = f"connecting to {', '.join(config.nats.urls)}"
     hint = asyncio.get_running_loop().call_later(SLOW_SECONDS, reporter.inform, text)
@@ -81,7 +84,6 @@ async def run(config: Config, reporter: PrintingReporter) -> None:
 
 def main() -> int:
     """Run the driver, and return its exit code."""
-    signal.signal(signal.SIGTERM, lambda number, _: sys.exit(128 + number))  # the exception removes the socket
     logging.basicConfig(level=logging.ERROR, format="%(message)s")
     reporter = PrintingReporter()
     variables = {name: value for name, value in os.environ.items() if name == "CILIA_NATS_URLS"}
@@ -92,15 +94,14 @@ def main() -> int:
         reporter.inform(f"cilia: {text}")
         return code
     except KeyboardInterrupt:
-        return 130
+        return 128 + signal.SIGINT
+    except asyncio.CancelledError:
+        return 128 + signal.SIGTERM
     return 0
 
 
-# Serves its socket, and reconciles after each Docker event.
-
-
 async def serve(session: Session, nodes: Sequence[NodeName], path: Path, *, unfiltered_ports: bool) -> None:
-    """Serve on the Unix socket ``path`` until cancelled."""
+    """Serve on the Unix socket ``path``, and reconcile after each Docker event, until cancelled."""
     _, limit = resource.getrlimit(resource.RLIMIT_NOFILE)
     resource.setrlimit(resource.RLIMIT_NOFILE, (limit, limit))  # a published connection needs two
     host = Host(unfiltered_ports=unfiltered_ports, ports_file=path.with_suffix(".ports"))
@@ -113,9 +114,10 @@ async def serve(session: Session, nodes: Sequence[NodeName], path: Path, *, unfi
 
     runner = web.ServerRunner(web.Server(handle, access_log=None), shutdown_timeout=1)
     await runner.setup()
-    await web.SockSite(runner, _listen(path)).start()
-    session.reporter.inform(f"serving the network driver {driver!r} for {', '.join(nodes)}")
+    site = web.SockSite(runner, _listen(path))
     try:
+        await site.start()
+        session.reporter.inform(f"serving the network driver {driver!r} for {', '.join(nodes)}")
         await _follow_events(session, Reconciler(session, nodes, host, endpoints=endpoints, driver=driver), driver)
     finally:
         path.unlink(missing_ok=True)  # noqa: ASYNC240
