@@ -113,7 +113,7 @@ SUITES: Final = _with_paths(
         "test",
         "unit, property and BPF tests; a few component and simulation tests; a smoke cluster per routing mode",
         "make test",
-        minutes=4,
+        minutes=2.5,
         in_ci=InCi.ALWAYS,
         tests=tuple(_PYTEST["testpaths"]),
         excluded=SLOW_TESTS,
@@ -157,7 +157,7 @@ SUITES: Final = _with_paths(
         "datapath",
         "the BPF programs, packet by packet and under random packets, policies and swaps; full tables; map migrations",
         f"{_PARALLEL_PYTEST} {' '.join(_SLOW['datapath'])}",
-        minutes=1.5,
+        minutes=3.5,
         tests=_SLOW["datapath"],
     ),
     Suite(
@@ -165,7 +165,7 @@ SUITES: Final = _with_paths(
         "all property tests with their full number of examples; the policy engine against the corpus",
         f"CILIA_EXAMPLES=1 {_PARALLEL_PYTEST} tests/property {' '.join(_SLOW['properties'])} && "
         "CILIA_EXAMPLES=1 pytest -m hypothesis tests/unit",
-        minutes=1,
+        minutes=1.5,
         tests=_SLOW["properties"],
     ),
     Suite(

@@ -5,6 +5,7 @@ Some suites always run. Suites whose files changed come next, and a rotation fil
 
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
+from itertools import islice
 from typing import Final
 
 from tools.suites.catalog import InCi, Suite
@@ -47,7 +48,11 @@ def plan_run(suites: Sequence[Suite], changes: Changes) -> Plan:
     """
     plan = Plan({suite: "always" for suite in suites if suite.in_ci is InCi.ALWAYS}, {})
     urgent: set[str] | None = None  # the file that selected the first feature's suite
-    for suite, files in _rank([suite for suite in suites if suite not in plan.chosen], changes):
+    ranked = dict(_rank([suite for suite in suites if suite not in plan.chosen], changes))
+    slow = [suite for suite in suites if suite.slow_paths and ranked.get(suite)]
+    features = (suite for suite in ranked if ranked[suite] and suite.in_ci is InCi.ROTATING and suite not in slow)
+    for suite in dict.fromkeys((*islice(features, 1), *slow, *ranked)):
+        files = ranked[suite]
         is_urgent = urgent is None or bool(own_files(suite, [*urgent])) or bool(suite.slow_paths and files)
         limit = CI_MINUTES if is_urgent else CI_MINUTES * (1 - RESERVE_SHARE)
         if suite.in_ci is InCi.ROTATING and sum(each.minutes for each in (*plan.chosen, suite)) <= limit:
