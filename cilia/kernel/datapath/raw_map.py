@@ -64,6 +64,11 @@ class RawMap(Descriptor):
         if result < 0:
             raise MapError(self.name, "update", -result, key)
 
+    def exchange_bytes(self, key: bytes, value: bytes) -> bytes | None:
+        """Write an entry. Return None, because only a conntrack table knows the replaced entry."""
+        self.update_bytes(key, value)
+        return None
+
     def delete_bytes(self, key: bytes) -> bool:
         """Remove ``key``. Return True if it existed."""
         result = lib.bpf_map_delete_elem(self.fileno(), key)

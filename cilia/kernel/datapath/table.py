@@ -143,11 +143,20 @@ class RawTable(RawMap):
 
     def update_bytes(self, key: bytes, value: bytes, *, done: int = 0) -> None:
         """Write an entry. Raises MapError, or MapFull with ``done`` as the batch's progress."""
-        result = lib.cilia_table_update(self.native(), key, value)
+        self._write(key, value, ffi.NULL, done)
+
+    def exchange_bytes(self, key: bytes, value: bytes) -> bytes | None:
+        """Write an entry, and return the replaced entry as the programs left it, or None."""
+        replaced = bytearray(self.element_bytes)
+        return bytes(replaced) if self._write(key, value, ffi.from_buffer(replaced), 0) else None
+
+    def _write(self, key: bytes, value: bytes, replaced: Any, done: int) -> bool:
+        result = lib.cilia_table_update(self.native(), key, value, replaced)
         if result == -errno.ENOSPC:
             raise MapFull(self.name, self.info.max_entries, -result, key=key, done=done)
-        if result:
+        if result < 0:
             raise MapError(self.name, "update", -result, key)
+        return bool(result)
 
     def delete_bytes(self, key: bytes) -> bool:
         """Remove ``key``. Return True if it existed."""

@@ -19,6 +19,8 @@ COUNTER_FIELDS: Final = frozenset({"packets", "bytes"})
 """Counter fields. If the old and the new programs both saw a flow, their counts are added."""
 FLAG_FIELDS: Final = frozenset({"tcp_flags"})
 """Flag fields. If the old and the new programs both saw a flow, their flags are ORed."""
+MERGE_ATTEMPTS: Final = 4
+"""Limits the merges of one entry, because a busy flow changes during every attempt."""
 
 
 class Transfer:
@@ -73,8 +75,8 @@ class Transfer:
     def catch_up(self) -> int:
         """Copy the entries that changed in the old map since the last pass. Return their number.
 
-        The merge is not atomic. If a BPF program updates the same new entry at that moment, its
-        increment may be lost, as it may be in a race between two CPUs.
+        In a map other than a conntrack table, an increment may be lost if a BPF program updates the
+        same new entry at that moment, as it may be in a race between two CPUs.
         """
         if not self._is_live or self._is_transient:
             return 0
@@ -85,8 +87,9 @@ class Transfer:
                 continue
             converted = self._convert_entry(key, value)
             if converted:
+                earlier = self._convert_entry(key, before) if before else None
                 with self._ignore_full():
-                    self._merge_entry(*converted, self._convert_entry(key, before) if before else None)
+                    self._merge_entry(*converted, earlier[1] if earlier else None)
                     changed += 1
             self._copied[key] = value
         return changed
@@ -142,22 +145,25 @@ class Transfer:
         parts = (self._value(value[at : at + old]) for at in range(0, len(value), align8(old)))
         return b"".join(part.ljust(align8(new), b"\0") for part in parts)
 
-    def _merge_entry(self, key: bytes, value: bytes, before: tuple[bytes, bytes] | None) -> None:
-        current = self._new.lookup_bytes(key)
-        if current is None or (before and current == before[1]):
-            self._new.update_bytes(key, value)
-            return
+    def _merge_entry(self, key: bytes, value: bytes, before: bytes | None) -> None:
+        """Add the change from ``before`` to ``value`` to the new map's entry.
+
+        The programs may write to that entry between its lookup and its replacement. Their change is
+        then merged in the same way.
+        """
+        current = expected = self._new.lookup_bytes(key)
+        for _ in range(MERGE_ATTEMPTS):
+            merged = value if current is None or current == before else self._merged_entry(current, before, value)
+            replaced = self._new.exchange_bytes(key, merged)
+            if replaced is None or replaced == expected:
+                return
+            current, before, value, expected = replaced, expected, merged, merged
+
+    def _merged_entry(self, current: bytes, before: bytes | None, value: bytes) -> bytes:
         size = align8(self._value.new_size) if self._is_per_cpu else len(value)
-        zero = bytes(len(value))
-        self._new.update_bytes(
-            key,
-            b"".join(
-                self._merged_value(
-                    current[at : at + size], (before[1] if before else zero)[at : at + size], value[at : at + size]
-                )
-                for at in range(0, len(value), size)
-            ),
-        )
+        before = before or bytes(len(value))
+        parts = (slice(at, at + size) for at in range(0, len(value), size))
+        return b"".join(self._merged_value(current[part], before[part], value[part]) for part in parts)
 
     def _merged_value(self, current: bytes, before: bytes, value: bytes) -> bytes:
         """Return the new map's value plus the counts and flags that the old programs have added."""

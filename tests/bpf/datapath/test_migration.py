@@ -18,7 +18,7 @@ from cilia.kernel.datapath.maps import Map
 from cilia.kernel.datapath.migration import COMMIT_MARKER, Migration, recover
 from cilia.kernel.datapath.objects import NEXT_PINS_DIR, OBJECTS_DIR, LoadedObject, LoadOptions, load
 from cilia.kernel.datapath.programs import skb_context
-from cilia.kernel.datapath.table import open_raw, read_header
+from cilia.kernel.datapath.table import RawTable, open_raw, read_header
 from laboratory.datapath.packets import tcp
 from laboratory.datapath.rig import (
     EGRESS,
@@ -118,6 +118,32 @@ def test_bpf_map_migration_keeps_flows_and_counters_of_old_and_new_programs(
     ]
     assert sorted(sides) == [2, 9]
     assert any(after[f"side[{side}].tcp_flags"] & 1 for side in (0, 1)), "the FIN that the old version saw"
+
+
+@pytest.mark.parametrize("earlier", [0, 2])
+@pytest.mark.parametrize("late", [["FA"], ["A", "FA"], ["FA", "A", "A"]])
+def test_bpf_map_migration_keeps_packets_that_pass_while_their_entry_is_merged(
+    here: Node, later: Path, pins: Path, monkeypatch: pytest.MonkeyPatch, earlier: int, late: list[str]
+) -> None:
+    exchange, pending = RawTable.exchange_bytes, list(late)
+
+    def exchange_after_packet(table: RawTable, key: bytes, value: bytes) -> bytes | None:
+        if pending:
+            run(here, objects, tcp(A, B, 40000, flags=pending.pop(0)), "lxc1")
+        return exchange(table, key, value)
+
+    with load_later(here, later, pins) as objects:
+        migration = Migration(objects, pins)
+        migration.copy()
+        here.run("from_pod", tcp(A, B, 40000, flags="A"), "lxc1")
+        migration.commit()
+        for _ in range(earlier):
+            run(here, objects, tcp(A, B, 40000, flags="A"), "lxc1")
+        monkeypatch.setattr(RawTable, "exchange_bytes", exchange_after_packet)
+        migration.finish()
+        (after,) = entries(pins / "cilia_ct4").values()
+    assert sorted(after[f"side[{side}].packets"] for side in (0, 1)) == [1, 2 + earlier + len(late)]
+    assert any(after[f"side[{side}].tcp_flags"] & 1 for side in (0, 1)), "the FIN that passed during the merge"
 
 
 def test_flow_opened_during_bpf_map_migration_stays_established(here: Node, later: Path, pins: Path) -> None:

@@ -109,6 +109,18 @@ static int release_slot(const struct cilia_table *table, __u32 cell)
 	return 0;
 }
 
+/* Release a replaced slot; `copy` is working memory. Returns 1 if its value was put in `last`. */
+static int retire_slot(const struct cilia_table *table, __u32 cell, void *last, char *copy)
+{
+	__u32 slot = cell % TABLE_MAX_SLOTS;
+	bool is_read = last && !bpf_map_lookup_elem(table->slots, &slot, copy);
+
+	if (is_read)
+		memcpy(last, copy + table->key_size, table->value_size);
+	release_slot(table, cell);
+	return is_read;
+}
+
 /* Write a slot that no cell points to; `copy` is working memory. A program may still read the old
  * entry, and must see its tag change first (write_slot() in bpf/lib/table/store.h). The kernel
  * copies without barriers, so with weak ordering the key and the tag get an update of their own. */
@@ -140,7 +152,10 @@ int cilia_table_lookup(const struct cilia_table *table, const void *key, void *v
 	return 0;
 }
 
-int cilia_table_update(struct cilia_table *table, const void *key, const void *value)
+/* Write an entry. If `replaced` is not NULL and the key existed, return 1 and store the previous
+ * value there. It is read after the swap, so it includes the programs' last writes. */
+int cilia_table_update(struct cilia_table *table, const void *key, const void *value,
+		       void *replaced)
 {
 	char copy[table->key_size + table->value_size];
 	struct place place = place_of(table, key);
@@ -154,7 +169,7 @@ int cilia_table_update(struct cilia_table *table, const void *key, const void *v
 		other = search(table, place, key, 0, copy);
 		if (other) {
 			if (swap_cell(place, other, own))
-				return release_slot(table, other);
+				return retire_slot(table, other, replaced, copy);
 		} else if (!swap_cell(place, 0, own)) {
 			error = -ENOSPC;
 		} else if (!search(table, place, key, own, copy) || !swap_cell(place, own, 0)) {

@@ -39,6 +39,11 @@ class MemoryMap:
             raise MapFull(self.name, self.info.max_entries, 7, key=key, done=done)
         self.entries[key] = value
 
+    def exchange_bytes(self, key: bytes, value: bytes) -> bytes | None:
+        replaced = self.entries.get(key)
+        self.update_bytes(key, value)
+        return replaced
+
     def update_packed(self, keys: bytes | bytearray, values: bytes | bytearray, count: int) -> None:
         key_size, room = self.info.key_size, self.info.element_bytes
         for at in range(count):
