@@ -3,13 +3,13 @@
 import asyncio
 import socket
 from collections.abc import AsyncIterator, Iterable, Sequence
-from contextlib import AsyncExitStack, asynccontextmanager
+from contextlib import AbstractAsyncContextManager, AsyncExitStack, asynccontextmanager, closing
 
 from cilia.cli.localcluster.machine import Machine
 from cilia.kernel.reach.echo import UdpEcho, echo_tcp
 
 
-async def serve_http(server: Machine, port: int) -> "asyncio.Server":
+async def serve_http(server: Machine, port: int) -> AbstractAsyncContextManager[None]:
     """Answer every HTTP request to a port with the server's name."""
 
     async def answer(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
@@ -23,12 +23,28 @@ async def serve_http(server: Machine, port: int) -> "asyncio.Server":
         finally:
             writer.close()
 
-    return await asyncio.start_server(answer, sock=server.listen(port))
+    return _serving(await asyncio.start_server(answer, sock=server.listen(port)))
 
 
-async def serve_tcp(server: Machine, port: int) -> "asyncio.Server":
+async def serve_tcp(server: Machine, port: int) -> AbstractAsyncContextManager[None]:
     """Send back whatever arrives on a TCP port."""
-    return await echo_tcp(server.listen(port))
+    return _serving(await echo_tcp(server.listen(port)))
+
+
+@asynccontextmanager
+async def _serving(server: asyncio.Server) -> AsyncIterator[None]:
+    """Close a server after the block.
+
+    asyncio sets up an accepted connection in later iterations of the event loop, and leaks it if
+    the server has closed by then. The resulting ResourceWarning would fail an unrelated test.
+    """
+    with closing(server):
+        try:
+            yield
+        finally:
+            for listening in server.sockets:
+                asyncio.get_running_loop().remove_reader(listening)
+            await asyncio.sleep(0)
 
 
 @asynccontextmanager

@@ -6,7 +6,6 @@ import json
 import os
 import re
 from collections.abc import Iterator
-from contextlib import closing
 from ipaddress import ip_address, ip_network
 
 import pytest
@@ -58,7 +57,7 @@ async def test_pod_from_namespace_selected_ip_pool_is_reachable_across_nodes(clu
     client = cluster.pod("node2", "shop", "client", {"app": "client"})
     assert ip_address(web.ipv4) in ip_network(BLUE)
     assert ip_address(plain.ipv4) in ip_network("10.244.0.0/16")
-    with closing(await serve_tcp(web, 80)):
+    async with await serve_tcp(web, 80):
         assert await reaches_tcp(client, web.ipv4, 80)
         assert await reaches_tcp(plain, web.ipv4, 80)
     with pytest.raises(Refused, match="no such IPv4 pool"):
@@ -72,7 +71,7 @@ async def test_pods_in_cidr_added_to_ip_pool_have_connectivity(cluster: LocalClu
     client = cluster.pod("node1", "shop", "grown-client", {"app": "client"})
     assert ip_address(first.ipv4) in ip_network("10.246.0.0/28")
     assert ip_address(web.ipv4) in ip_network("10.247.0.0/24")
-    with closing(await serve_tcp(web, 80)):
+    async with await serve_tcp(web, 80):
         assert await reaches_tcp(first, web.ipv4, 80)
         assert await reaches_tcp(client, web.ipv4, 80)
     code, shown = ask(cluster, "ipam", "show")

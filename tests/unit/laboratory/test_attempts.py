@@ -1,12 +1,17 @@
 """Tests the connection probes and the small test servers, over loopback."""
 
+import asyncio
+import gc
 import socket
+import warnings
+
+import pytest
 
 from cilia.cli.localcluster.machine import Machine
 from cilia.cli.localcluster.traffic import http_get
 from laboratory.programs.servers import free_port
 from laboratory.traffic.attempts import reaches_tcp, reaches_udp
-from laboratory.traffic.echo_servers import echoing, serve_http
+from laboratory.traffic.echo_servers import echoing, serve_http, serve_tcp
 
 HERE = ("127.0.0.1", "::1")
 
@@ -42,6 +47,21 @@ async def test_probe_target_server_replies_with_its_name() -> None:
         assert await http_get(client, HERE[0], port, seconds=10) == "shop/web"
     server.close()
     assert await http_get(client, HERE[0], port, seconds=10) is None
+
+
+@pytest.mark.parametrize("iterations", range(6))
+def test_server_leaks_no_connection_that_arrives_while_it_closes(iterations: int) -> None:
+    async def connect_and_close() -> None:
+        server, port = machine("server"), free_port()
+        async with await serve_tcp(server, port):
+            client.connect((HERE[0], port))
+            for _ in range(iterations):
+                await asyncio.sleep(0)
+
+    with socket.socket() as client, warnings.catch_warnings(record=True, action="always") as leaks:
+        asyncio.run(connect_and_close())
+        gc.collect()
+    assert not [str(each.message) for each in leaks]
 
 
 def test_single_stack_test_host_has_one_ip_address() -> None:
