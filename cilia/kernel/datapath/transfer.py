@@ -75,8 +75,9 @@ class Transfer:
     def catch_up(self) -> int:
         """Copy the entries that changed in the old map since the last pass. Return their number.
 
-        In a map other than a conntrack table, an increment may be lost if a BPF program updates the
-        same new entry at that moment, as it may be in a race between two CPUs.
+        The merge is not atomic, so a BPF program's simultaneous update of the new entry may be
+        lost. A conntrack table recovers it, unless the flow changes during every attempt or on
+        another CPU during the swap.
         """
         if not self._is_live or self._is_transient:
             return 0
