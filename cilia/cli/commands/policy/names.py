@@ -4,6 +4,7 @@ import argparse
 from collections.abc import Collection, Mapping
 
 from cilia.cli.commands.grammar import KINDS
+from cilia.contracts import kinds
 from cilia.contracts.tables import PolicyObject, is_policy_called, policy_name
 from cilia.model.policy.stored.recovery import decode_document, lenient_mapping
 from cilia.runtime.errors import BadInput, Unknown
@@ -36,11 +37,15 @@ def find_named(arguments: argparse.Namespace, known: Collection[str], name: str)
 
 
 def select_keys(arguments: argparse.Namespace, known: Mapping[str, PolicyObject]) -> list[str]:
-    """Return the keys of the named policies, or else of all in scope, filtered by ``-l``."""
+    """Return the keys of the named policies, or else of all in scope, filtered by ``-l``.
+
+    As with kubectl, the namespace does not apply if the command names a cluster-scoped kind.
+    """
+    namespace = None if arguments.kind and not kinds.KINDS[arguments.kind].is_namespaced else arguments.namespace
     keys = [find_named(arguments, known, name) for name in arguments.names] or [
         key
         for key in sorted(known, key=lambda key: (policy_name(key), key))
-        if arguments.namespace in (None, known[key].namespace) and arguments.kind in ("", known[key].kind)
+        if namespace in (None, known[key].namespace) and arguments.kind in ("", known[key].kind)
     ]
     return [key for key in keys if is_selected(arguments, known[key].document)]
 
