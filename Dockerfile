@@ -51,8 +51,13 @@ COPY deploy/on-change /usr/local/bin/
 USER nobody
 CMD ["sh", "-c", "on-change /pki/nats kill -HUP 1 & exec nats-server -c /nats.conf"]
 
+# Debian 13's etcd 3.5.16 lacks fixes of access control and of promoted learners, so the packages come from
+# Debian's next release. They must be of the series 3.5, because etcd upgrades to 3.6 only from 3.5.32.
 FROM debian:trixie-slim AS etcd
-RUN apt-get update && apt-get install -y --no-install-recommends etcd-client etcd-server \
+RUN echo 'deb http://deb.debian.org/debian forky main' >/etc/apt/sources.list.d/forky.list \
+    && printf 'Package: *\nPin: release n=forky\nPin-Priority: 1\n' >/etc/apt/preferences.d/forky \
+    && apt-get update && apt-get install -y --no-install-recommends \
+        systemd-standalone-sysusers systemd-standalone-tmpfiles 'etcd-client=3.5.3*' 'etcd-server=3.5.3*' \
     && rm -rf /var/lib/apt/lists/* && install -d -o nobody -g nogroup -m 700 /var/lib/etcd
 COPY deploy/on-change /usr/local/bin/
 USER nobody

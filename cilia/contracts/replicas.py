@@ -18,7 +18,7 @@ class KvstoreMember(Message, frozen=True):
     has_leader: bool = False
     """The member is part of a quorum."""
     size_bytes: int = 0
-    """Size of the database. It is 0, like the quota, if etcd reports it only to root."""
+    """Size of the database. It is 0, like the quota, if etcd does not report it."""
     quota_bytes: int = 0
     alarms: tuple[str, ...] = ()
     """Active alarms: ``NOSPACE``, ``CORRUPT``."""

@@ -63,7 +63,7 @@ def check_kvstore(seen: Iterable[KvstoreMember]) -> Check:
     quorum = f"{len(answering)} of {count(len(members), 'member')}"
     space = f"{format_bytes(fullest.size_bytes)} of {format_bytes(fullest.quota_bytes)}"
     if not fullest.quota_bytes:
-        space = "size unknown: this etcd reports it only to its root user"
+        space = "size unknown: this etcd reports it only in its metrics, which cannot be read"
     if not any(each.has_leader for each in answering):
         return Check("etcd", Level.ERROR, f"no quorum; {quorum}: {_describe_members(members.values())}")
     alarms = sorted({alarm for each in answering for alarm in each.alarms})

@@ -192,6 +192,10 @@ class Channel:
         """
         return await self._call_member(endpoint, "Alarm", needs_leader=True)
 
+    async def metrics_of(self, endpoint: str) -> str:
+        """Request the metrics of one endpoint; see :meth:`Endpoints.read_metrics`."""
+        return await self._endpoints.read_metrics(endpoint)
+
     async def _call_member(self, endpoint: int | str, name: str, *, needs_leader: bool) -> Any:
         method = f"Maintenance/{name}"
         channel = self._endpoints.channel_of(endpoint)

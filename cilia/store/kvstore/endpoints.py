@@ -1,5 +1,6 @@
 """Keeps one gRPC channel per etcd endpoint, while the members and the credentials change."""
 
+import asyncio
 import time
 from typing import Any, Final
 
@@ -81,6 +82,23 @@ class Endpoints:
         if address not in self._channels:
             raise Unavailable(f"etcd at {address}", "it is not a member")
         return self._channels[address]
+
+    async def read_metrics(self, address: str) -> str:
+        """Return the response to a request for a member's metrics, which any client may read.
+
+        Raises:
+            OSError: The connection failed.
+        """
+        host, _, port = address.rpartition(":")
+        context = self._pair and self._pair.context()
+        reader, writer = await asyncio.open_connection(
+            host.strip("[]"), port, ssl=context, server_hostname=(context and self._server_name) or None
+        )
+        try:
+            writer.write(b"GET /metrics HTTP/1.0\r\n\r\n")
+            return (await reader.read()).decode(errors="replace")
+        finally:
+            writer.transport.abort()
 
     def fail_over(self, endpoint: int) -> None:
         """Use the next endpoint, if ``endpoint`` is still in use."""

@@ -2,7 +2,10 @@
 
 import asyncio
 import re
+from contextlib import suppress
 from typing import Final
+
+from msgspec.structs import replace
 
 from cilia.contracts.replicas import KvstoreMember
 from cilia.runtime.errors import Unavailable
@@ -12,6 +15,9 @@ from cilia.store.kvstore.errors import KvstoreError, NotAuthorised
 
 REPLY_SECONDS: Final = 1.0
 _ALARM_RE: Final = re.compile(r"alarm:\s*(\w+)")
+_SIZE_RE: Final = re.compile(
+    r"^etcd_mvcc_db_total_size_in_bytes (\S+)$.*^etcd_server_quota_backend_bytes (\S+)$", re.M | re.S
+)
 _ALARM_NAMES: Final = {1: "NOSPACE", 2: "CORRUPT"}  # etcdserverpb.AlarmType
 
 
@@ -26,7 +32,7 @@ async def query_members(channel: Channel, config: EtcdConfig) -> tuple[KvstoreMe
                 except NotAuthorised as error:
                     if not error.lacks_permission:
                         raise
-                    return await _query_without_root(channel, endpoint)
+                    return await _add_size(channel, await _query_without_root(channel, endpoint))
         except TimeoutError:
             return KvstoreMember(endpoint, "no answer")
         except Unavailable as error:
@@ -48,8 +54,7 @@ async def query_members(channel: Channel, config: EtcdConfig) -> tuple[KvstoreMe
 async def _query_without_root(channel: Channel, endpoint: str) -> KvstoreMember:
     """Return the leader state and the alarms of a member that reports its status only to root.
 
-    etcd 3.4.42 to 3.4.45, 3.5.28 to 3.5.31 and 3.6.0 to 3.6.11 do so. Their version and size stay
-    unknown.
+    etcd 3.4.42 to 3.4.45, 3.5.28 to 3.5.31 and 3.6.0 to 3.6.11 do so. Their version stays unknown.
     """
     try:
         reply = await channel.alarms_of(endpoint)
@@ -62,3 +67,12 @@ async def _query_without_root(channel: Channel, endpoint: str) -> KvstoreMember:
         return KvstoreMember(endpoint, has_leader=True)
     alarms = {_ALARM_NAMES.get(each.alarm, str(each.alarm)) for each in reply.alarms}
     return KvstoreMember(endpoint, has_leader=True, alarms=tuple(sorted(alarms)))
+
+
+async def _add_size(channel: Channel, member: KvstoreMember) -> KvstoreMember:
+    """Add a member's size and quota from its metrics, unless it does not serve them in time."""
+    with suppress(OSError):  # includes the timeout
+        async with asyncio.timeout(REPLY_SECONDS / 2):
+            if found := _SIZE_RE.search(await channel.metrics_of(member.endpoint)):
+                return replace(member, size_bytes=int(float(found[1])), quota_bytes=int(float(found[2])))
+    return member

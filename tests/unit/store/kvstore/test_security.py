@@ -103,6 +103,7 @@ async def test_non_root_etcd_user_sees_leader_and_alarms_of_member(tmp_path: Pat
         async with connect_kvstore(config) as reader, connect_kvstore(replace(config, user="root")) as root:
             (member,) = await reader.members(config)
             assert (member.problem, member.has_leader, member.alarms) == ("", True, ())
+            assert 0 < member.size_bytes < 1_000_000
             with suppress(OutOfSpace):
                 while True:
                     await root.put("ballast", bytes(300_000))
@@ -165,6 +166,14 @@ async def test_component_has_read_only_access_to_etcd_keys_of_other_components(
             await ipam.range("cilia/")
         with pytest.raises(NotAuthorised, match=r"permission denied; .* needs etcd's root role"):
             await enforce_permissions(as_client_of_etcd(secure, pki, "ipam"), "test")
+
+
+async def test_component_sees_size_of_etcd_with_tls_and_users(secure: Server, pki: PkiDirectory) -> None:
+    await enforce_permissions(as_client_of_etcd(secure, pki, "keeper"), "test")
+    config = as_client_of_etcd(secure, pki, "ipam")
+    async with connect_kvstore(config) as etcd:
+        (member,) = await etcd.members(config)
+    assert 0 < member.size_bytes < member.quota_bytes == 2 << 30
 
 
 async def test_etcd_rejects_certificates_of_components_that_need_no_etcd_access(
