@@ -56,7 +56,7 @@ class NetworkMembership(Message, frozen=True):
     project: str = ""
     """The Compose project within which networks isolate; empty if there is none."""
     is_segmented: bool = False
-    """The project has several networks. Two containers are kept apart if either has this flag."""
+    """The project's networks isolate. Two containers are kept apart if either has this flag."""
     attached: str = ""
     """The network on which names resolve to this endpoint's addresses; empty means all."""
 

@@ -24,5 +24,4 @@ services:
 networks:
   default:
     driver: cilia
-    driver_opts: {dns: cilia}
     ipam: {driver: "null"}

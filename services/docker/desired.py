@@ -92,12 +92,6 @@ def check_labels(container: Summary, *, cluster: str, node: NodeName) -> None:
             raise BadInput(f"label {key}={value}", f"unknown label; use {NAMESPACE}, {DNS}, {OWNER} or {LABEL}KEY")
 
 
-def uses_resolver(container: Summary, network: Network | None) -> bool:
-    """Return True if a container gets the node's resolver. Its label overrides its network."""
-    options = (network.options if network else None) or {}
-    return (container.labels or {}).get(DNS, options.get("dns")) == "cilia"
-
-
 def endpoint_of(
     container: Summary, network: Network, member: Member, *, image_labels: Mapping[str, str], netns: str
 ) -> CreateEndpoint:

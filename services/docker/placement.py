@@ -12,13 +12,13 @@ from typing import Final, NamedTuple
 
 from msgspec.structs import replace
 
-from cilia.client.docker.containers import COMPOSE_PREFIX, NAMESPACE, is_from_compose
+from cilia.client.docker.containers import COMPOSE_PREFIX, DNS, NAMESPACE, is_from_compose
 from cilia.contracts.agent import CreateEndpoint
 from cilia.contracts.ids import NodeName
 from cilia.contracts.networks import JoinedNetwork, NetworkMembership
 from cilia.contracts.pod_names import MAX_ALIASES, select_dns_names
 from cilia.runtime.errors import BadInput
-from services.docker.desired import attachment_of, check_labels, endpoint_of, select_node, uses_resolver
+from services.docker.desired import attachment_of, check_labels, endpoint_of, select_node
 from services.docker.inventory import Inventory, Member, Network, Summary
 
 _PROJECT: Final = f"{COMPOSE_PREFIX}project"
@@ -42,7 +42,6 @@ class Placement:
 
     container: Summary
     inventory: Inventory
-    default_node: NodeName
 
     @cached_property
     def links(self) -> list[Link]:
@@ -57,9 +56,12 @@ class Placement:
         return [each for each in self.inventory.networks if each.id in linked or any(map(each.is_called, planned))]
 
     @property
-    def uses_resolver(self) -> bool:
-        """Whether its label, or else one of its networks, chooses the node's resolver."""
-        return any(uses_resolver(self.container, each) for each in self.networks or (None,))
+    def resolver(self) -> str:
+        """The resolver that its label or else its networks choose; empty if they leave it open."""
+        chosen = self._option("dns")
+        keeps_dockers = len(chosen) == len(self.networks)
+        default = "cilia" if "cilia" in chosen.values() else "docker" if keeps_dockers else ""
+        return (self.container.labels or {}).get(DNS, default)
 
     def check(self, *, cluster: str, nodes: Sequence[NodeName]) -> None:
         """Refuse another driver's network, networks that disagree, and unusable labels."""
@@ -83,16 +85,15 @@ class Placement:
         request = endpoint_of(self.container, naming, link.member, image_labels=image_labels, netns=netns)
         isolation = self._option("isolation")
         joined = tuple(
-            JoinedNetwork(each.name, is_internal=each.internal, is_isolated=isolation.get(each.name) == "all")
+            JoinedNetwork(each.name, is_internal=each.internal, is_isolated=isolation.get(each.name, "all") == "all")
             for each in self.networks
         )
         project = "" if "none" in isolation.values() else self._project(image_labels)
-        scope, is_segmented = self._scope(project, self._node_of(link.network)) if project else ("", False)
         return replace(
             request,
             interface=f"eth{self.links.index(link)}",
             aliases=select_dns_names([*request.aliases, *aliases])[:MAX_ALIASES],
-            membership=NetworkMembership(joined, scope, is_segmented, attached=link.network.name),
+            membership=NetworkMembership(joined, project, is_segmented=True, attached=link.network.name),
         )
 
     def _option(self, key: str) -> dict[str, str]:
@@ -103,23 +104,6 @@ class Placement:
         if is_from_compose(self.container.labels or {}, image_labels):
             return _project_of(self.container)
         return next(filter(None, map(_project_of, self.networks)), "")
-
-    def _node_of(self, network: Network) -> str:
-        return (network.options or {}).get("node", self.default_node)
-
-    def _scope(self, project: str, node: str) -> tuple[str, bool]:
-        """Return the name within which networks isolate, and whether it has several networks.
-
-        An application needs a network for each node that it uses, and no container can join two of
-        those. Each node therefore counts as a project of its own, unless the user asks otherwise.
-        """
-        used = {name for each in self.inventory.containers if _project_of(each) == project for name in each.networks}
-        used |= {each.name for each in self.networks}
-        own = [each for each in self.inventory.networks if _project_of(each) == project or each.name in used]
-        if any((each.options or {}).get("isolation") == "project" for each in own):
-            return project, len(own) > 1
-        name = project if node == self.default_node else f"{project}.{node}"  # no project has a dot
-        return name, sum(self._node_of(each) == node for each in own) > 1
 
 
 def _project_of(labelled: Network | Summary) -> str:

@@ -125,7 +125,7 @@ class Plugin:
 
     async def _join(self, request: _Request) -> dict[str, Any]:
         """Connect a container. After an error, Docker calls ``DeleteEndpoint``."""
-        placement, link = _find_link(await read_inventory(self._driver), request.endpoint_id, self._nodes[0])
+        placement, link = _find_link(await read_inventory(self._driver), request.endpoint_id)
         try:
             return await self._connect(request, placement, link)
         finally:
@@ -137,8 +137,8 @@ class Plugin:
         ports = [] if link.network.internal else [_parse_binding(each) for each in request.option("portmap") or ()]
         agent = await self._session.call_node(node, AGENT_STATUS, Empty())
         endpoint = await self._apply_links(placement, link, node=node, netns=request.sandbox_key)
-        if placement.uses_resolver:
-            await set_resolver(self._session, container.id, endpoint)
+        if placement.resolver != "docker":
+            await set_resolver(self._session, container.id, endpoint, keeps_own_servers=not placement.resolver)
         await self._host.expose(
             link.attachment, ports, address=endpoint.ipv4, node_address=agent.ipv4, container_id=container.id
         )
@@ -174,9 +174,9 @@ def _subnets_of(pools: Sequence[dict[str, Any]] | None) -> list[str]:
     return [each["Pool"] for each in pools or () if each["AddressSpace"] != "null"]
 
 
-def _find_link(inventory: Inventory, endpoint_id: str, default_node: NodeName) -> tuple[Placement, Link]:
+def _find_link(inventory: Inventory, endpoint_id: str) -> tuple[Placement, Link]:
     names = {member.name for each in inventory.networks if (member := each.member(endpoint_id))}
-    for placement in (Placement(each, inventory, default_node) for each in inventory.containers if each.name in names):
+    for placement in (Placement(each, inventory) for each in inventory.containers if each.name in names):
         for link in placement.links:
             if link.member.endpoint_id == endpoint_id:
                 return placement, link

@@ -80,7 +80,7 @@ class Reconciler:
         names = {each.id: each.name for each in inventory.containers}
         self._host.choices.forget(with_choices - names.keys())
         await self._remove_leftovers(inventory, exposed, nodes)
-        running = (Placement(each, inventory, self._nodes[0]) for each in inventory.containers if each.is_running)
+        running = (Placement(each, inventory) for each in inventory.containers if each.is_running)
         own = {each.name for each in inventory.networks}
         managed = [
             p for p in running if p.links or (self._is_labelled(p.container) and own.isdisjoint(p.container.networks))
@@ -150,7 +150,7 @@ class Reconciler:
                 failures.append(failure)
         if failures:
             raise failures[0]
-        if placement.uses_resolver:
+        if placement.resolver == "cilia":
             _check_dns_servers(details)
         if ports_of(details) and all(each.internal for each in placement.networks):
             raise NotConnectable(container.name, "its ports are not published, because all its networks are internal")
@@ -159,7 +159,7 @@ class Reconciler:
         if self._is_stale(placement):
             return
         container, key = placement.container, link.attachment
-        aliases = details.dns_names(link.network.name) if placement.uses_resolver else ()
+        aliases = details.dns_names(link.network.name) if placement.resolver != "docker" else ()
         labels, netns = self._image_labels[container.image], details.network_settings.sandbox_key
         wanted = placement.request(link, image_labels=labels, netns=netns, aliases=aliases)
         endpoint = next((each for each in node.endpoints if each.attachment == key), None)
@@ -188,7 +188,7 @@ class Reconciler:
             wanted = await _describe_labelled(container, details)
             endpoint = await self._session.call_node(node.name, agent.AGENT_ENDPOINT_CREATE, wanted)
         await self._host.expose(container.id, ports_of(details), address=endpoint.ipv4, node_address=node.address)
-        if placement.uses_resolver:
+        if placement.resolver == "cilia":
             state = endpoint.netns, endpoint.gateway
             if self._resolvers.get(container.id) != state:  # once for each start
                 await set_resolver(self._session, container.id, endpoint)

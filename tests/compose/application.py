@@ -52,14 +52,16 @@ def start_application(cluster):
 
 
 def send_first_packets(cluster):
-    """policy decides a container's first packet, in both families and from another node"""
+    """policy and networks decide a container's first packet, in both families and across nodes"""
     api = cluster.json("endpoint", "get", "blog/blog-api-1")
-    shell(cluster, f"{NETWORK} --ipam-driver null -o node=node2 far")
-    for run in (RUN, "docker run --rm --network far"):
-        for address in (api["ipv4"], api["ipv6"]):
-            shell(cluster, f"{run} {FIRST_PACKET.format('web', address)}")
-            denied = cluster.engine.attempt("sh", "-c", f"{run} {FIRST_PACKET.format('other', address)}")
+    shell(cluster, f"{NETWORK} --ipam-driver null -o node=node2 far; {NETWORK} --ipam-driver null near")
+    for address in (api["ipv4"], api["ipv6"]):
+        shell(cluster, f"{RUN} {FIRST_PACKET.format('web', address)}")
+        for network, app in (("blog_default", "other"), ("near", "web"), ("far", "web")):
+            run = f"docker run --rm --network {network} {FIRST_PACKET.format(app, address)}"
+            denied = cluster.engine.attempt("sh", "-c", run)
             assert "1 packets transmitted, 0 packets received" in denied.stdout, denied
+    shell(cluster, "docker network rm near")
     shell(cluster, "docker network rm far")
 
 

@@ -17,8 +17,8 @@ services:
   front: &web {image: busybox, command: httpd -f, init: true, networks: [near]}
   api: {<<: *web, deploy: {replicas: 2}, networks: {far: {aliases: [old_api.internal]}}}
 networks:
-  near: {driver: cilia, ipam: {driver: "null"}, driver_opts: {dns: cilia, node: node2}}
-  far: {driver: cilia, ipam: {driver: "null"}, driver_opts: {dns: cilia, node: node3}}
+  near: {driver: cilia, ipam: {driver: "null"}, driver_opts: {isolation: none, node: node2}}
+  far: {driver: cilia, ipam: {driver: "null"}, driver_opts: {isolation: none, node: node3}}
 """
 RESOLVE = "import socket, sys; print(*{each[4][0] for each in socket.getaddrinfo(sys.argv[1], 0, socket.AF_INET)})"
 FEED = (ROOT / "tests/compose/feed.py").read_text()
@@ -35,13 +35,15 @@ def resolve(cluster, container, name):
 
 
 def find_by_name(cluster):
-    """containers find scaled services, aliases and other projects by name, across nodes"""
+    """containers of open networks find scaled services and aliases by name, across nodes"""
     cluster.engine.run("docker", "compose", "-f", "-", "up", "--wait", text=WIKI)
     cluster.engine.run("docker", "compose", "-f", "-", "run", "--detach", "--name", "one-off", "api", text=WIKI)
     at = {each["name"]: each["ipv4"] for each in cluster.json("endpoint", "list", "-A")}
     scaled = {at["wiki-api-1"], at["wiki-api-2"]}
     block_until(lambda: resolve(cluster, "wiki-front-1", "old_api.internal") == scaled)
-    assert resolve(cluster, "wiki-front-1", "api") == resolve(cluster, "blog-web-1", "api.wiki") == scaled
+    assert resolve(cluster, "wiki-front-1", "api") == scaled
+    assert not resolve(cluster, "blog-web-1", "api.wiki")
+    assert not fetches(cluster, "blog-web-1", f"http://{at['wiki-api-1']}/etc/hostname")
     assert resolve(cluster, "blog-web-1", "api") == {at["blog-api-1"]}
     shell(
         cluster,
@@ -55,11 +57,12 @@ def find_by_name(cluster):
 
 
 def keep_dockers_resolver(cluster):
-    """a network without the option dns keeps Docker's resolver; conflicting options are reported"""
-    shell(cluster, f"{NETWORK} --ipam-driver null plain")
-    for run in ("docker run --rm --network plain", f"{RUN} -l cilia.dns=docker"):
+    """only a container that asks for Docker's resolver or names its own servers keeps it"""
+    shell(cluster, f"{NETWORK} --ipam-driver null -o dns=docker plain")
+    for run in ("docker run --rm --network plain", f"{RUN} -l cilia.dns=docker", f"{RUN} --dns 127.0.0.9"):
         assert "nameserver 127.0.0.11" in shell(cluster, f"{run} busybox cat /etc/resolv.conf")
-    shell(cluster, f"{RUN} -d --name torn --dns 127.0.0.9 busybox httpd -f")
+    assert "127.0.0.11" not in shell(cluster, f"{RUN} busybox cat /etc/resolv.conf")
+    shell(cluster, f"{RUN} -d --name torn -l cilia.dns=cilia --dns 127.0.0.9 busybox httpd -f")
     block_until(lambda: "replaces the container's DNS servers 127.0.0.9" in status(cluster))
     shell(cluster, "docker rm -f torn; docker network rm plain")
 

@@ -19,11 +19,14 @@ nsenter --net -t $(docker inspect -f '{{.State.Pid}}' cilia-node3-1) unshare --m
 
 def fix_addresses(cluster):
     """the manual's fixed address works from every node, and its subnet is returned afterwards"""
-    up(cluster, FIXED)
-    shell(cluster, "docker run -d --init --name linked --network fixed_default --link fixed-web-1:old busybox httpd -f")
+    up(cluster, FIXED + "    driver_opts: {isolation: project}\n")
+    shell(
+        cluster,
+        "docker run -d --init --name linked -l cilia.dns=docker --network fixed_default --link fixed-web-1:old busybox httpd -f",
+    )
     assert reaches(cluster, "linked", ADDRESS, "web", "web.fixed_default", "old")
     for node in ("node2", "node3"):
-        shell(cluster, f"{NETWORK} --ipam-driver null -o node={node} away")
+        shell(cluster, f"{NETWORK} --ipam-driver null -o isolation=none -o node={node} away")
         shell(cluster, "docker run -d --init --name visitor --network away busybox httpd -f")
         block_until(lambda: reaches(cluster, "visitor", ADDRESS))
         shell(cluster, "docker rm -f visitor; docker network rm away")

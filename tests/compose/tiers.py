@@ -23,7 +23,7 @@ networks:
 NO_UPSTREAM = "127.0.0.1"
 ON_BRIDGE = TIERS.format(dns=NO_UPSTREAM, driver="driver: bridge")
 WITH_SUBNETS = TIERS.format(dns=NO_UPSTREAM, driver="driver: cilia")
-WITH_RESOLVER = TIERS.format(dns="", driver='driver: cilia, ipam: {driver: "null"}, driver_opts: {dns: cilia}')
+WITH_RESOLVER = TIERS.format(dns="", driver='driver: cilia, ipam: {driver: "null"}')
 FRONT, BACK = {"proxy", "web", "api"}, {"api", "worker", "db"}
 SERVICES = sorted(FRONT | BACK)
 NAMES = [name + suffix for name in (*SERVICES, "jobs") for suffix in ("", ".tiers_front", ".tiers_back")]

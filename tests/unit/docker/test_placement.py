@@ -16,7 +16,7 @@ def network(name, *, key="1", internal=False, **options):
     return Network(f"id-{name}", name, options, members, BUILT, internal)
 
 
-def place(*networks, state="running", listed=("front",), labels=COMPOSED):
+def placement_of(*networks, state="running", listed=("front",), labels=COMPOSED):
     settings = {"Networks": dict.fromkeys(listed)}
     summary = {
         "Id": "1",
@@ -27,7 +27,11 @@ def place(*networks, state="running", listed=("front",), labels=COMPOSED):
         "State": state,
     }
     container = msgspec.convert(summary, Summary)
-    placement = Placement(container, Inventory(list(networks), [container]), "node1")
+    return Placement(container, Inventory(list(networks), [container]))
+
+
+def place(*networks, **container):
+    placement = placement_of(*networks, **container)
     placement.check(cluster="default", nodes=["node1", "node2"])
     return [placement.request(each, image_labels={}, netns="/netns") for each in placement.links]
 
@@ -50,11 +54,10 @@ def test_endpoints_of_one_container_share_the_namespace_and_the_labels():
 @pytest.mark.parametrize(
     ("networks", "expected"),
     [
-        ([network("front")], Isolation.NONE),
-        ([network("front"), network("back", key="")], Isolation.PROJECT),
+        ([network("front")], Isolation.PODS),
+        ([network("front"), network("back", key="", isolation="none")], Isolation.PODS),
+        ([network("front", isolation="project")], Isolation.PROJECT),
         ([network("front", isolation="none"), network("back", key="")], Isolation.NONE),
-        ([network("front"), network("back", key="", node="node1")], Isolation.PROJECT),
-        ([network("front"), network("back", key="", node="node2")], Isolation.NONE),
         ([network("front", isolation="all")], Isolation.PODS),
         ([network("front", internal=True, isolation="none")], Isolation.INTERNAL),
     ],
@@ -63,17 +66,31 @@ def test_container_isolation_follows_the_networks_of_its_project(networks, expec
     assert place(*networks, labels=labels)[0].membership.isolation is expected
 
 
-@pytest.mark.parametrize("options", [{}, {"isolation": "project"}])
-def test_docker_networks_on_different_nodes_are_isolated_only_on_request(options):
+@pytest.mark.parametrize(
+    ("options", "is_isolated"), [({}, True), ({"isolation": "project"}, True), ({"isolation": "none"}, False)]
+)
+def test_docker_networks_on_different_nodes_are_isolated_unless_they_opt_out(options, is_isolated):
     def view_on(joined):
-        nodes = {"front": "node1", "back": "node1", "far": "node2", "far-back": "node2"}
-        networks = [network(name, key="1" * (name == joined), node=node) for name, node in nodes.items()]
-        networks[1].options.update(options)
+        nodes = {"front": "node1", "far": "node2"}
+        networks = [network(name, key="1" * (name == joined), node=node, **options) for name, node in nodes.items()]
         return View.of(place(*networks, listed=(joined,))[0].membership)
 
-    assert view_on("front").needs_network(view_on("back"))
-    assert view_on("far").needs_network(view_on("far-back"))
-    assert view_on("front").needs_network(view_on("far")) == bool(options)
+    assert view_on("front").needs_network(view_on("far")) == is_isolated
+
+
+@pytest.mark.parametrize(
+    ("networks", "labels", "expected"),
+    [
+        ([network("front")], {}, ""),
+        ([network("front", dns="docker")], {}, "docker"),
+        ([network("front", dns="docker"), network("back")], {}, ""),
+        ([network("front", dns="docker"), network("back", dns="cilia")], {}, "cilia"),
+        ([network("front", dns="cilia")], {"cilia.dns": "docker"}, "docker"),
+        ([], {}, "docker"),
+    ],
+)
+def test_container_keeps_dockers_resolver_only_if_its_label_or_all_its_networks_say_so(networks, labels, expected):
+    assert placement_of(*networks, labels=labels).resolver == expected
 
 
 @pytest.mark.parametrize(

@@ -31,6 +31,8 @@ from cilia.model.policy.engine.selectors import Peer, selects
 _ISOLATION: Final = (DEFAULT_SOURCE, ISOLATION)
 _REMOTE_PODS: Final = Selector((NAMESPACED,), clusters=Clusters.ALL, is_remote_only=True)
 _NOT_HOST: Final = Requirement(RESERVED, "host", Operator.ABSENT)
+_NOT_GATEWAY: Final = Requirement(RESERVED, "ingress", Operator.ABSENT)
+"""A gateway publishes a container to the world, as a published port does."""
 
 
 class NetworkSpec(NamedTuple):
@@ -60,7 +62,8 @@ def _build_spec(isolation: str, project: str, networks: tuple[str, ...]) -> Netw
     if isolation == Isolation.PROJECT:
         path, peers = "no shared network", (Selector((in_project, *outside), clusters=Clusters.LOCAL),)
     elif isolation == Isolation.PODS:
-        path, peers = "isolation: all", (Selector((NAMESPACED, *outside), clusters=Clusters.LOCAL), _REMOTE_PODS)
+        others = Selector((NAMESPACED, _NOT_GATEWAY, *outside), clusters=Clusters.LOCAL)
+        path, peers = "no shared network", (others, _REMOTE_PODS)
     else:  # an unknown value gets the strictest isolation too
         path, peers = "internal: true", (Selector((_NOT_HOST, *outside), clusters=Clusters.LOCAL), _REMOTE_PODS)
     inside = [Requirement(DEFAULT_SOURCE, key, Operator.EXISTS) for key in networks]

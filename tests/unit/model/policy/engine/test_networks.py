@@ -9,6 +9,7 @@ from hypothesis import strategies as st
 
 from cilia.contracts.explanations import ExplainFlow, PeerSelector
 from cilia.contracts.flows import RecordedPeer
+from cilia.contracts.gateway_labels import replica_labels
 from cilia.contracts.identities import Reserved
 from cilia.contracts.labels import NAMESPACE, BadLabel, parse_labels, workload
 from cilia.contracts.networks import NETWORK_PREFIX, JoinedNetwork, NetworkMembership, is_network_key
@@ -110,6 +111,15 @@ def test_networks_deny_separated_peers_in_every_mode_and_change_no_other_verdict
 def test_names_are_hidden_exactly_between_separated_containers(one, other):
     is_hidden = View.of(one).needs_network(View.of(other)) and set(one.networks).isdisjoint(other.networks)
     assert is_hidden == (separates(one, 300, other) or separates(other, 300, one))
+
+
+@pytest.mark.parametrize(("network", "is_allowed"), [(OWN, True), (VAULT, False)])
+def test_gateway_reaches_container_unless_its_networks_are_internal(network, is_allowed):
+    engine = Engine()
+    engine.apply(
+        [IdentityPut(POD, replica_labels("x/web")), IdentityPut(300, labels_of(NetworkMembership((network,))))]
+    )
+    assert decide(engine, 300, POD, False).allowed == is_allowed
 
 
 def test_project_with_one_network_gets_same_entries_as_plain_pod():
