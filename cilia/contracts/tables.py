@@ -78,6 +78,8 @@ class Node(Row, frozen=True):
     """The node has not moved from Cilium yet. It has no agent, so nothing may wait for it."""
     cilium_routers: tuple[str, ...] = ()
     """Addresses of the device ``cilium_host``, which may be anywhere in the node's blocks."""
+    keeps_pod_addresses: bool = False
+    """The node does not masquerade its pods towards the other nodes that have this flag."""
 
     @property
     def gateways(self) -> tuple[str, ...]:
@@ -156,6 +158,8 @@ class Endpoint(Row, frozen=True):
     """Services that select the pod send it no new flows. Only a gateway's replica reports this."""
     is_on_cilium: bool = False
     """The pod's node runs Cilium, which enforces the pod's own policy."""
+    probe_ports: tuple[int, ...] | None = None
+    """TCP ports of the kubelet's probes and hooks; None if an older release has written the row."""
 
     @property
     def generation(self) -> tuple[str, int, str]:
@@ -388,6 +392,8 @@ class PolicyObject(Row, frozen=True):
     generation: int = 0
     """Number of the object's version. Only the kinds of gateways have it, and a creation time."""
     created_seconds: int = 0
+    claims: tuple[tuple[str, int], ...] = ()
+    """The hosts of an Ingress, each with the Unix time in ns since which its namespace names it."""
 
 
 def policy_object_key(kind: str, namespace: str, name: str) -> str:

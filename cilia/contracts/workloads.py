@@ -53,6 +53,8 @@ class Workload(Row, frozen=True):
     """The addresses of a pod with ``hostNetwork``, which has no endpoint; empty for other pods."""
     is_router: bool = False
     """The pod has turned off source address verification, and its namespace allows that."""
+    probe_ports: tuple[int, ...] | None = None
+    """TCP ports of the kubelet's probes and hooks; None if an older release serves the table."""
 
 
 class Machine(Row, frozen=True):

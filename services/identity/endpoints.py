@@ -165,7 +165,10 @@ def _intern(value: Any) -> Any:
 def _compact(row: Endpoint) -> Endpoint:
     """Return an equal row that shares its repetitive values with other rows."""
     identity, namespace, ports, owner = _intern((row.identity, row.namespace, row.named_ports, row.owner))
-    return replace(row, node=_intern(row.node), identity=identity, namespace=namespace, named_ports=ports, owner=owner)
+    node, probes = _intern(row.node), _intern(row.probe_ports)
+    return replace(
+        row, node=node, identity=identity, namespace=namespace, named_ports=ports, owner=owner, probe_ports=probes
+    )
 
 
 def _name_changes(key: EndpointKey, previous: Endpoint | None, row: Endpoint | None) -> tuple[Change, ...]:

@@ -75,6 +75,7 @@ async def run(config: Config) -> None:
         barred=barred,
         http_normalize_path=config.http_normalize_path,
         probes_pass=config.probes_pass,
+        beside_cilium=config.beside_cilium,
         cluster=config.cluster,
         shared_secret_namespaces=frozenset(config.shared_secret_namespaces),
     )

@@ -16,8 +16,12 @@ class Config(ReplicaConfig, frozen=True, kw_only=True):
     ``cilia policy explain`` includes it.
     """
     probes_pass: bool = False
-    """Let a node reach its own pods even if a rule denies it, so that no policy fails a kubelet
-    probe. It must be equal on all replicas.
+    """Let a node reach the ports of its pods' kubelet probes and lifecycle hooks even if a rule
+    denies it. It must be equal on all replicas.
+    """
+    beside_cilium: bool = False
+    """Some nodes run Cilium. Deny rules then also apply to the pods whose labels have not arrived
+    yet. It must be equal on all replicas.
     """
     shared_secret_namespaces: tuple[str, ...] = ()
     """Namespaces whose secrets the policies of all namespaces may use. The author of any policy can

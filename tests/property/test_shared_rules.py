@@ -37,7 +37,7 @@ POPULATION: list[Event] = [
     *base.CONNECTED,
     *(IdentityPut(Identity(256 + at), workload(name, {"app": "abc"[at % 3]})) for at, name in enumerate("aabb")),
     *(base.remote_identity(pod, frozenset({f"k8s:app={'ab'[pod % 2]}"}), HTTP) for pod in base.REMOTE_PODS),
-    EndpointsChanged(Identity(256), frozenset({"10.1.2.3"}), HTTP),
+    EndpointsChanged(Identity(256), frozenset({"10.1.2.3"}), HTTP, probes=frozenset({80})),
 ]
 IN_NAMESPACE = Selector((Requirement("k8s", NAMESPACE, Operator.IN, ("a",)),))
 
@@ -80,11 +80,15 @@ events = st.one_of(base.events, *layers, st.builds(IdentityPut, base.pods, netwo
 
 
 @settings(max_examples=examples(20), deadline=None)
-@given(st.tuples(*layers), st.lists(st.lists(events, min_size=1, max_size=3), max_size=6), st.booleans(), st.booleans())
+@given(
+    st.tuples(*layers),
+    st.lists(st.lists(events, min_size=1, max_size=3), max_size=6),
+    *(st.booleans() for _ in range(3)),
+)
 def test_layers_combine_into_the_flat_rows_and_do_not_depend_on_history(
-    first: tuple[Event, ...], history: list[list[Event]], admit_host: bool, probes_pass: bool
+    first: tuple[Event, ...], history: list[list[Event]], admit_host: bool, probes_pass: bool, beside_cilium: bool
 ) -> None:
-    options = replace(base.OURS, admit_host=admit_host, probes_pass=probes_pass)
+    options = replace(base.OURS, admit_host=admit_host, probes_pass=probes_pass, beside_cilium=beside_cilium)
     with patch.object(shards, "MIN_SHARED_SUBJECTS", 2), patch.object(peer_classes, "MAX_COPIED_MEMBERS", 6):
         both, fresh, world = BothForms(options), Engine(options), base.World()
         both.apply([])

@@ -478,7 +478,7 @@ services:
     # Port of the policy component's `/healthz` and `/metrics`.
     port: 9976
     # Settings for the policy component only. With `probes_pass: false`, an `ingressDeny` rule can
-    # block a node's traffic to its own pods, which makes their kubelet probes fail.
+    # block even the kubelet's probes.
     settings: {probes_pass: true}
     # Resource requests and limits of the policy component.
     resources: *small

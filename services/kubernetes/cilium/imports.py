@@ -149,7 +149,9 @@ class PodImports:
         if not (member and member.runs_cilium and namespace in self._namespaces.objects):
             return None
         where = pod.node, EndpointId(found.id), Identity(0), found.ipv4, found.ipv6
-        return tables.Endpoint(*where, namespace, name, pod.named_ports, owner=pod.owner, is_on_cilium=True)
+        return tables.Endpoint(
+            *where, namespace, name, pod.named_ports, owner=pod.owner, is_on_cilium=True, probe_ports=pod.probe_ports
+        )
 
     def _labels_of(self, key: str) -> Labels:
         pod, namespace = self._pods.objects[key], key.partition("/")[0]

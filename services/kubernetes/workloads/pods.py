@@ -94,6 +94,8 @@ class Pod(Struct, frozen=True, gc=False):
     """The addresses of a pod with ``hostNetwork``; empty for other pods."""
     asks_to_route: bool = False
     """Its annotation turns off source address verification. Any user can set that annotation."""
+    probe_ports: tuple[int, ...] = ()
+    """The TCP ports to which the kubelet connects for probes and lifecycle hooks."""
 
 
 class Namespace(Struct, frozen=True, gc=False):
@@ -119,9 +121,29 @@ class _Port(Part, frozen=True):
     protocol: str = "TCP"
 
 
+class _Target(Part, frozen=True):
+    port: int | str = 0
+    host: str = ""
+
+
+class _Handler(Part, frozen=True):
+    http_get: _Target | None = None
+    tcp_socket: _Target | None = None
+    grpc: _Target | None = None
+
+
+class _Lifecycle(Part, frozen=True):
+    post_start: _Handler | None = None
+    pre_stop: _Handler | None = None
+
+
 class _Container(Part, frozen=True):
     ports: tuple[_Port, ...] = ()
     restart_policy: str = ""
+    startup_probe: _Handler | None = None
+    liveness_probe: _Handler | None = None
+    readiness_probe: _Handler | None = None
+    lifecycle: _Lifecycle = _Lifecycle()
 
 
 class _Spec(Part, frozen=True):
@@ -190,6 +212,7 @@ def read_pod(text: Raw) -> Pod | None:
         claimed_gateway=(metadata.annotations or {}).get(GATEWAY_ANNOTATION, ""),
         host_addresses=_intern(on_host),
         asks_to_route=not on_host and _read_switch("Pod", metadata, ROUTER_ANNOTATION),
+        probe_ports=_intern(_probe_ports(spec)),
     )
 
 
@@ -229,6 +252,21 @@ def _named_ports(spec: _Spec) -> tuple[NamedPort, ...]:
             if port.name:
                 ports.setdefault((port.name, port.protocol), port.container_port)
     return tuple(sorted((name, protocol, number) for (name, protocol), number in ports.items()))
+
+
+def _probe_ports(spec: _Spec) -> tuple[int, ...]:
+    """Return the ports of all probes and hooks that go to the pod's own address.
+
+    As in the kubelet, a port's name is looked up only in the same container.
+    """
+    found: set[int] = set()
+    for container in (*spec.containers, *spec.init_containers):
+        probes = container.startup_probe, container.liveness_probe, container.readiness_probe
+        for handler in filter(None, (*probes, container.lifecycle.post_start, container.lifecycle.pre_stop)):
+            if (target := handler.http_get or handler.tcp_socket or handler.grpc) and not target.host:
+                named = (each.container_port for each in container.ports if each.name == target.port)
+                found.add(next(named, 0) if isinstance(target.port, str) else target.port)
+    return tuple(sorted(port for port in found if 0 < port < 1 << 16))
 
 
 @lru_cache(maxsize=1 << 16)

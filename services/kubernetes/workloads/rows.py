@@ -98,4 +98,5 @@ def _row_of(pod: Pod, namespace: Namespace | None) -> Workload | None:
         pod.owner,
         host_addresses=pod.host_addresses,
         is_router=pod.asks_to_route and namespace.allows_routers,
+        probe_ports=pod.probe_ports,
     )

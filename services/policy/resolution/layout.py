@@ -18,7 +18,7 @@ from cilia.contracts.kinds import kinds_of
 from cilia.store.kvstore import Etcd, Txn, get, put, unchanged_prefix
 from services.policy.config import Config
 
-LAYOUT_VERSION: Final = 2
+LAYOUT_VERSION: Final = 3
 """Raise it when the engine computes other entries from the same policies."""
 ROLLOUT_SECONDS: Final = 24 * 3600
 UNCHANGED: Final = b"0"
@@ -55,6 +55,8 @@ def first_record(config: Config) -> bytes:
     layout = f"{LAYOUT_VERSION} {config.probes_pass} {','.join(sorted(config.shared_secret_namespaces))}"
     if not config.http_normalize_path:
         layout += " raw-paths"
+    if config.beside_cilium:
+        layout += " beside-cilium"
     layout += "".join(f" {name}" for name, kind in kinds_of("policy").items() if kind.edition)
     return UNCHANGED + b" " + layout.encode()
 

@@ -10,6 +10,8 @@ from typing import TypeVar
 
 from cilia.contracts.ids import NodeName
 from cilia.contracts.keys import Keys
+from cilia.contracts.messages import Empty
+from cilia.contracts.replicas import REPLICA_STATUS
 from cilia.contracts.tables import Table
 from cilia.contracts.workloads import MACHINES, WORKLOADS, Machine, Workload, WorkloadKey
 from cilia.table.subscriber import TableSubscriber
@@ -44,6 +46,14 @@ async def leader(stage: Harness) -> str:
     return record.value.decode() if record else ""
 
 
+async def wait_for_obstacle(stage: Harness, text: str) -> None:
+    async def is_reported() -> bool:
+        status = await stage.bus.call(REPLICA_STATUS.of("kubernetes"), Empty())
+        return any(each.startswith("no new pod starts") and text in each for each in status.warnings)
+
+    await wait_until(is_reported)
+
+
 async def test_agent_receives_updates_of_its_own_node_and_pods(stage: Harness, api: FakeApiServer) -> None:
     api.apply(namespace("shop", team="a"), pod("shop/web", app="web"), pod("shop/far", "node2"))
     api.apply(node("node1", "10.0.1.0/24", zone="a"), node("node2"))
@@ -54,7 +64,9 @@ async def test_agent_receives_updates_of_its_own_node_and_pods(stage: Harness, a
     ):
         await wait_labels(workloads, app="web")
         uid = api.get("Pod", "shop/web")["metadata"]["uid"]
-        assert workloads.rows("node1") == {WEB: Workload(uid, (("app", "web"),), (("team", "a"),), owner="Pod/web")}
+        assert workloads.rows("node1") == {
+            WEB: Workload(uid, (("app", "web"),), (("team", "a"),), owner="Pod/web", probe_ports=())
+        }
         await wait_until(
             lambda: machines.rows("node1") == {"node1": Machine((("zone", "a"),), ("10.0.1.0/24",), "node1")}
         )
@@ -113,6 +125,26 @@ async def test_new_pods_wait_until_existing_policies_are_imported(stage: Harness
         await wait_until(lambda: leader(stage))
         await asyncio.sleep(1.5)
         assert not workloads.complete
+        await wait_for_obstacle(stage, "NetworkPolicy/shop/closed is not stored yet")
         async with stage.inside("policy"):
             await wait_labels(workloads)
             assert await stage.kvstore.get(Keys(stage.cluster).policy("NetworkPolicy/shop/closed"))
+
+
+async def test_new_pods_wait_for_a_forbidden_policy_kind_but_not_for_one_without_a_crd(
+    stage: Harness, api: FakeApiServer
+) -> None:
+    api.apply(namespace("shop"), pod("shop/web"))
+    api.refuse("list", "networkpolicies", 403, times=1 << 30)
+    api.refuse("list", "ciliumnetworkpolicies", 404, times=1 << 30)
+    api.refuse("create", "customresourcedefinitions", 500, times=1 << 30)  # a webhook without a pod
+    async with (
+        stage.inside("kubernetes", api_kubeconfig=str(api.kubeconfig)),
+        subscribed(stage, WORKLOADS) as workloads,
+    ):
+        await wait_until(lambda: leader(stage))
+        await wait_for_obstacle(stage, "failed to list networkpolicies")
+        assert not workloads.complete
+        del api.faults[0]
+        await wait_labels(workloads)
+        assert not (await stage.bus.call(REPLICA_STATUS.of("kubernetes"), Empty())).warnings

@@ -12,11 +12,11 @@ from itertools import chain
 
 from cilia.model.policy.engine.authentication import select_listed_pods
 from cilia.model.policy.engine.mapstate import RuleEntry, expand_rule
-from cilia.model.policy.engine.rules import Action, Policy, Rule, Spec, Tier
+from cilia.model.policy.engine.rules import Action, Policy, Rule, Selector, Spec, Tier
 from cilia.model.policy.engine.selector_index import SelectorIndex
 from cilia.model.policy.engine.selectors import ANY_POD, NO_SELECTIONS, Selection, tests_only_cluster
 from cilia.model.policy.engine.tiers import Step, ordered_rules, steps_of
-from cilia.model.policy.engine.unknown_pods import presume_denial
+from cilia.model.policy.engine.unknown_pods import KNOWN_PODS, presume_denial, presume_local_denial
 
 
 @dataclass(eq=False)
@@ -31,7 +31,9 @@ class BoundSpec:
     listed: tuple[tuple[bool, Selection], ...] = ()
     """Pods that need entries of their own for authentication, each with True for egress."""
     presumed: tuple[tuple[Rule, Selection], ...] = ()
-    """The denials of unknown remote pods (:mod:`~.unknown_pods`)."""
+    """The denials of unknown pods (:mod:`~.unknown_pods`), each with a selector of all pods of a
+    cluster. For the local cluster, the selector of its known pods follows.
+    """
 
     @property
     def selections(self) -> Iterator[Selection]:
@@ -190,8 +192,7 @@ class BoundSpecs:
         use, rules = self._index.use, ordered_rules(spec) if spec.tier else spec.rules
         peers = tuple((rule, None if rule.peers is None else tuple(use(peer) for peer in rule.peers)) for rule in rules)
         listed = tuple((rule.egress, use(pods)) for rule in spec.rules for pods in select_listed_pods(rule))
-        denials = filter(None, map(presume_denial, () if spec.tier else spec.rules))
-        presumed = tuple((rule, use(scope)) for rule in denials for scope in rule.peers or ())
+        presumed = tuple((rule, use(scope)) for rule, scope in _presumed_denials(spec))
         return BoundSpec(policy.key, policy.cookie, spec, use(spec.subject), peers, listed, presumed)
 
     def _retire(self, bound: BoundSpec) -> None:
@@ -203,6 +204,17 @@ class BoundSpecs:
             if not self._of_peer[selection]:
                 del self._of_peer[selection]
         self._retiring.setdefault(bound.policy, []).append(bound)
+
+
+def _presumed_denials(spec: Spec) -> Iterator[tuple[Rule, Selector]]:
+    """Yield the items of :attr:`BoundSpec.presumed`. A tier has its denials among its rules."""
+    for rule in spec.rules:
+        if not spec.tier and (remote := presume_denial(rule)):
+            yield from ((remote, scope) for scope in remote.peers or ())
+        if spec.denies_unknown_pods and not spec.tier and (local := presume_local_denial(rule)):
+            yield from ((local, scope) for scope in (*(local.peers or ()), KNOWN_PODS))
+    if spec.denies_unknown_pods and spec.tier:
+        yield from ((rule, KNOWN_PODS) for rule in ordered_rules(spec) if rule.peers == (KNOWN_PODS,))
 
 
 def _pop_spec(bounds: list[BoundSpec], spec: Spec) -> BoundSpec | None:

@@ -33,6 +33,7 @@ from cilia.model.policy.engine.layer7 import Listeners, with_raw_paths
 from cilia.model.policy.engine.names import NameLists
 from cilia.model.policy.engine.options import Mode, Options
 from cilia.model.policy.engine.peer_table import PeerTable
+from cilia.model.policy.engine.probes import with_probe_ports
 from cilia.model.policy.engine.rules import LabelView, Policy, Prefix, PrefixGroup, Selector, Spec
 from cilia.model.policy.engine.secret_scope import without_foreign_secrets
 from cilia.model.policy.engine.selectors import Peer, Selection
@@ -40,6 +41,7 @@ from cilia.model.policy.engine.service_index import ServiceIndex
 from cilia.model.policy.engine.service_peers import with_peers
 from cilia.model.policy.engine.shards import INIT, Shards
 from cilia.model.policy.engine.tier_networks import with_family_peers
+from cilia.model.policy.engine.unknown_pods import denying_unknown_pods
 from cilia.model.policy.engine.unreadable_groups import with_fallbacks
 
 __all__ = ["INIT", "Engine"]
@@ -253,7 +255,10 @@ class Engine:
         """Return True if a change of pods alters an identity's named ports or matching
         selectors.
         """
-        return self._peers.is_affected_by(event)
+        return self._peers.is_affected_by(self._with_probes(event))
+
+    def _with_probes(self, event: EndpointsChanged) -> EndpointsChanged:
+        return with_probe_ports(event) if self._options.probes_pass else event
 
     def apply(self, events: Iterable[Event]) -> dict[Identity, Difference]:
         """Apply a batch of events, and return the changes of each shard's :meth:`rows`.
@@ -341,7 +346,7 @@ class Engine:
             case IdentityRemoved(identity):
                 self._peers.remove_identity(identity)
             case EndpointsChanged():
-                self._peers.put_endpoints(event)
+                self._peers.put_endpoints(self._with_probes(event))
             case ServiceChanged(key, part):
                 self._stale_policies |= self.services.affected_policies(key, part)
                 self.services.put(key, part)
@@ -378,6 +383,8 @@ class Engine:
         policy = without_foreign_secrets(policy, self._options.shared_secret_namespaces)
         if policy.has_layer7 and not self._options.http_normalize_path:
             policy = with_raw_paths(policy)
+        if self._options.beside_cilium:
+            policy = denying_unknown_pods(policy)
         self._put_group(policy.key, policy.group)
         self.services.set_references(policy.key, frozenset() if policy.shadow else policy.services)
         policy = with_fallbacks(with_peers(policy, self.services), self._unreadable_groups)

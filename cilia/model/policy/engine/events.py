@@ -52,12 +52,14 @@ class EndpointsChanged:
         added: Addresses that are new to the identity.
         ports: All named ports of the identity's pods.
         removed: Addresses that no pod of the identity has any more.
+        probes: The ports of all their probes (:mod:`~.probes`).
     """
 
     identity: Identity
     added: frozenset[str]
     ports: frozenset[ContainerPort]
     removed: frozenset[str] = frozenset()
+    probes: frozenset[int] = frozenset()
 
 
 @dataclass(frozen=True, slots=True)

@@ -8,6 +8,7 @@ from cilia.model.policy.engine.bound_specs import BoundSpec
 from cilia.model.policy.engine.mapstate import ALLOW, AUDITED_DEFAULT, Match, RuleEntry
 from cilia.model.policy.engine.options import Mode
 from cilia.model.policy.engine.peer_classes import NO_PORTS
+from cilia.model.policy.engine.probes import probes_among
 from cilia.model.policy.engine.selectors import ContainerPort
 
 DEFAULT_POLICY_KEY = "\U0010ffff"
@@ -27,8 +28,8 @@ class GroupKey:
     """Named ports of the subject, where a rule for ingress names ports."""
     audited: bool = False
     """Every denial is let through and reported."""
-    probes_pass: bool = False
-    """No rule denies the subject's own node."""
+    probes: frozenset[int] = frozenset()
+    """The ports on which no rule denies the subject's own node (:mod:`~.probes`)."""
     network: BoundSpec | None = None
     """The isolation of the subject's Docker networks, which no mode turns off or audits."""
 
@@ -71,6 +72,6 @@ def build_key(
         admits_host=enforcement.admit_host and (not is_init or bool(ingress)),
         own_ports=ports if ports and any(rule.is_named for rule in ingress) else NO_PORTS,
         audited=enforcement.audit,
-        probes_pass=enforcement.probes_pass and any(rule.deny for rule in ingress),
+        probes=probes_among(ports if enforcement.probes_pass and any(rule.deny for rule in ingress) else ()),
         network=network,
     )

@@ -45,9 +45,11 @@ from cilia.model.policy.engine.names import NameLists, merge_names, names_in
 from cilia.model.policy.engine.peer_classes import NO_PORTS, Criteria, PeerClass
 from cilia.model.policy.engine.peer_hash import hash_selectors
 from cilia.model.policy.engine.peersets import Layout, PeerEntries, in_direction, lay_out, split_by_direction
+from cilia.model.policy.engine.probes import admit_probes
 from cilia.model.policy.engine.rules import Authentication, Rule
 from cilia.model.policy.engine.selectors import (
     ANY_POD,
+    NO_SELECTIONS,
     Selection,
     excludes_pods,
     tests_only_cluster,
@@ -55,8 +57,6 @@ from cilia.model.policy.engine.selectors import (
 from cilia.model.policy.engine.tier_merge import TierMerge
 from cilia.model.policy.engine.unknown_pods import limit_to_allowed
 
-FROM_HOST: Entries = {Match(False, 0, 0, 0): PolicyEntry(deny=False, precedence=DENY)}
-"""Entry that allows all ingress. It has the precedence of a denial, which ends the lookup."""
 _ADMIT_HOST = RuleEntry(Match(False, 0, 0, 0), ALLOW, DEFAULT_POLICY_KEY, 0)
 _NO_NETWORK = frozenset[Selection](), NO_ENTRIES
 MERGE_CACHE_SIZE = 1024
@@ -107,15 +107,20 @@ class Group(BaseGroup):
         self._tiers = self._add_tiers()
         self.by_name = merge_names(fqdns)
         for bound in key.specs:
-            self._rule_entries.update((scope, []) for _, scope in bound.presumed)
+            for _, scope in bound.presumed:
+                self._rule_entries.setdefault(scope, [])
+        scopes = (scope for bound in key.specs for _, scope in bound.presumed if not scope.selector.is_remote_only)
+        self._known_pods = frozenset(each for each in scopes if ANY_POD not in each.members)
+        """The selectors of the known local pods, if denials extend to the unknown ones."""
         self._separated, self._separation = self._index_network(key.network) if key.network else _NO_NETWORK
         self._merge_context = (
-            *(key.audited, key.admits_host, key.probes_pass, self._has_audit, self._has_auth, self._closed),
+            *(key.audited, key.admits_host, key.probes, self._has_audit, self._has_auth, self._closed),
             frozenset(self._for_external) or None,
             self._tiers and self._tiers.context,
             *sorted(self._unmatched.items()),
         )
         """The inputs of a merge that all peers have in common."""
+        self._listed.update(self._list_known_pods())
         self._of_every_pod, self.shared_sets = self._find_entries_of_every_pod()
         fixed = {ANY_PEER: self.any_peer, BY_NAME: self.by_name}
         if self.shared_sets:
@@ -232,6 +237,21 @@ class Group(BaseGroup):
         entries = {Match(egress, 0, 0, 0): PolicyEntry(True, DENY, network.cookie) for egress in (False, True)}
         return frozenset(each for _, selections in network.peers for each in selections or ()), entries
 
+    def _list_known_pods(self) -> Iterator[tuple[bool, Selection]]:
+        """List the known pods in the directions in which unknown pods are treated differently.
+
+        A node takes a pod for unknown unless it has subscribed to that pod's addresses.
+        """
+        if not self._known_pods:
+            return
+        unknown, known = (
+            self._merge_entries(PeerClass(self._select_every_pod() | each, NO_PORTS, is_pod=True))
+            for each in (NO_SELECTIONS, self._known_pods)
+        )
+        for egress in (False, True):
+            if in_direction(unknown, egress=egress) != in_direction(known, egress=egress):
+                yield from ((egress, each) for each in self._known_pods)
+
     def _find_entries_of_every_pod(self) -> tuple[Entries, dict[bool, SharedSet]]:
         """Return the entries for every local pod, and the shared sets to which they are limited."""
         every_pod = self._select_every_pod()
@@ -247,7 +267,7 @@ class Group(BaseGroup):
             # a running pod could leave the set before a node has that pod's own entries.
             if denied & every_pod or any(each.selector.is_by_address for each in denied):
                 entries = in_direction(entries, egress=not egress)
-            elif denied:
+            elif denied and not any((egress, each) in self._listed for each in self._known_pods):
                 shared[egress] = shared_set_without(denied)
         return entries, shared
 
@@ -335,13 +355,12 @@ class Group(BaseGroup):
             entries |= merge_layer7(proxied, any_peer, self._unmatched, audited=self.key.audited)
         if self._tiers:
             entries = self._tiers.merge(peers, entries, expanded)
-        if peers.is_host and self.key.probes_pass:
-            return {match: entry for match, entry in entries.items() if match.egress} | FROM_HOST
-        return entries
+        return admit_probes(entries, self.key.probes) if peers.is_host else entries
 
     def _rule_entries_of(self, peers: PeerClass) -> list[RuleEntry]:
         found = self._selected_entries_of(peers)
-        if peers.remoteness == UNKNOWN_PODS:
+        is_unknown_here = peers.is_pod and self._known_pods and self._known_pods.isdisjoint(peers.selections)
+        if peers.remoteness == UNKNOWN_PODS or is_unknown_here:
             found += self._presumed_denials_of(peers)
         return found
 

@@ -29,7 +29,8 @@ class Options:
         dual_stack: External addresses are ``world-ipv4`` or ``world-ipv6``, as in the agents.
             Otherwise they are all IPv4 and ``world``, as in single-stack Cilium clusters.
         admit_host: A node reaches its own pods unless a rule denies it.
-        probes_pass: A node reaches its own pods even if a rule denies it, for the kubelet's probes.
+        probes_pass: A node reaches the probed ports of its own pods even if a rule denies it.
+        beside_cilium: Some nodes run Cilium, so a local pod can send before its labels are known.
         reserved_subjects: Reserved identities that can have endpoints.
         barred: Addresses that are blocked for all pods.
         cluster: The local cluster's name, which selectors can use.
@@ -50,6 +51,7 @@ class Options:
     shared_secret_namespaces: frozenset[str] | None = None
     http_normalize_path: bool = True
     networks: tuple[ClusterNetworks, ...] = ()
+    beside_cilium: bool = False
 
     @property
     def home(self) -> LocalScope:

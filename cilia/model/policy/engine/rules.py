@@ -285,6 +285,8 @@ class Spec:
     """With a tier, the first matching rule decides, and the spec isolates no subject."""
     priority: int = 0
     """The order within the tier: the lowest first, and then the smallest policy key."""
+    denies_unknown_pods: bool = False
+    """Its denials extend to local pods whose labels are unknown (:mod:`.unknown_pods`)."""
 
     def __post_init__(self) -> None:
         if not self.subject.is_subject and self.tier is not Tier.ADMIN:  # see gateways.py

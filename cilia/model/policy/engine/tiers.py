@@ -28,7 +28,7 @@ from cilia.model.policy.engine.rules import (
     Tier,
 )
 from cilia.model.policy.engine.selectors import Peer, selects, tests_only_cluster
-from cilia.model.policy.engine.unknown_pods import presume_denial
+from cilia.model.policy.engine.unknown_pods import KNOWN_PODS, presume_denial, presume_local_denial
 
 CONTROL_PLANE_POLICY: Final = "CiliumClusterwideNetworkPolicy//cilia-control-plane"
 """The key of the policy that protects Cilia's servers. No namespaced object can have it."""
@@ -59,10 +59,10 @@ def ordered_rules(spec: Spec) -> Iterator[Rule]:
     unknown pods.
     """
     for rule in spec.rules:
-        yield from _forms_of(replace(rule, by_family=()))
+        yield from _forms_of(replace(rule, by_family=()), spec)
         for each in rule.by_family:
             part = replace(rule, peers=each.certain, fqdns=(), by_family=(), ip_version=each.ip_version)
-            yield from _forms_of(part)
+            yield from _forms_of(part, spec)
             if each.possible and rule.action is not Action.ACCEPT:
                 yield replace(
                     part, peers=each.possible, deny=True, action=Action.DENY if rule.deny else Action.MAY_PASS
@@ -70,7 +70,7 @@ def ordered_rules(spec: Spec) -> Iterator[Rule]:
     yield from resolver_rules(spec)
 
 
-def _forms_of(rule: Rule) -> Iterator[Rule]:
+def _forms_of(rule: Rule, spec: Spec) -> Iterator[Rule]:
     if rule.action is Action.ACCEPT:
         if rule.peers != ():
             yield replace(rule, fqdns=())
@@ -87,6 +87,9 @@ def _forms_of(rule: Rule) -> Iterator[Rule]:
     if rule.deny or rule.is_named or uncertain.peers != rule.peers:
         yield uncertain
     if presumed := presume_denial(uncertain):
+        yield presumed
+    if spec.denies_unknown_pods and (presumed := presume_local_denial(uncertain)):
+        yield replace(presumed, deny=False, peers=(KNOWN_PODS,), action=Action.EXCEPT)
         yield presumed
 
 

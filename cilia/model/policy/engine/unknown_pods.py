@@ -1,17 +1,51 @@
-"""Extends deny rules to the pods of remote clusters whose labels are unknown.
+"""Extends deny rules to the pods whose labels are unknown.
 
-Such a pod is not exported, or not imported yet, and may be the pod that a rule denies. The rule is
+Such a pod belongs to a remote cluster, and is not exported or not imported yet. Or it has just
+started on a node that runs Cilium. It may be the pod that a rule denies. The rule is
 therefore *presumed* to select it. Nodes then need the identities and addresses of the cluster's
 other pods, so a presumed denial exists only where the traffic would otherwise be allowed.
 """
 
 from collections.abc import Iterable, Iterator
 from dataclasses import replace
+from typing import Final
 
 from cilia.model.policy.engine.clusters import clusters_of, tests_cluster
 from cilia.model.policy.engine.mapstate import ALLOW, NEEDS_AUTH, RuleEntry, broader_matches, with_real_protocol
-from cilia.model.policy.engine.rules import NAMESPACED, Clusters, NamedPort, PortRange, Rule, Selector
+from cilia.model.policy.engine.rules import (
+    NAMESPACED,
+    RESERVED,
+    Clusters,
+    NamedPort,
+    Operator,
+    Policy,
+    PortRange,
+    Requirement,
+    Rule,
+    Selector,
+)
 from cilia.model.policy.engine.selectors import excludes_pods, tests_only_cluster
+
+LOCAL_PODS: Final = Selector((NAMESPACED,), clusters=Clusters.LOCAL)
+KNOWN_PODS: Final = Selector((NAMESPACED, Requirement(RESERVED, "unknown", Operator.ABSENT)), clusters=Clusters.LOCAL)
+"""The local pods whose labels are known. No pod has that label, but no test of a label matches an
+unknown pod.
+"""
+
+
+def denying_unknown_pods(policy: Policy) -> Policy:
+    """Return a policy whose denials extend to the unknown pods of the local cluster."""
+    return replace(policy, specs=tuple(replace(each, denies_unknown_pods=True) for each in policy.specs))
+
+
+def presume_local_denial(rule: Rule) -> Rule | None:
+    """Return the form of a deny rule that applies to unknown local pods; None if it needs none.
+
+    The result selects all local pods, so the caller must except :data:`KNOWN_PODS`.
+    """
+    if rule.deny and any(_is_uncertain(rule, each) and not each.is_remote_only for each in rule.peers or ()):
+        return _with_peers(rule, (LOCAL_PODS,))
+    return None
 
 
 def presume_denial(rule: Rule) -> Rule | None:
@@ -22,18 +56,24 @@ def presume_denial(rule: Rule) -> Rule | None:
     """
     if not rule.deny:
         return None
-    by_port_name = rule.egress and rule.is_named
     scopes = dict.fromkeys(
         Selector((NAMESPACED, *filter(tests_cluster, each.requirements)), clusters=each.clusters, is_remote_only=True)
         for each in rule.peers or ()
-        if clusters_of(each) is not Clusters.LOCAL
-        and not excludes_pods(each)
-        and (by_port_name or not tests_only_cluster(each))
+        if clusters_of(each) is not Clusters.LOCAL and _is_uncertain(rule, each)
     )
+    return _with_peers(rule, tuple(scopes)) if scopes else None
+
+
+def _is_uncertain(rule: Rule, peer: Selector) -> bool:
+    """Return True if it depends on a pod's labels or port names whether a rule's peer matches."""
+    return not excludes_pods(peer) and ((rule.egress and rule.is_named) or not tests_only_cluster(peer))
+
+
+def _with_peers(rule: Rule, peers: tuple[Selector, ...]) -> Rule:
     ports = rule.ports
-    if by_port_name:
+    if rule.egress and rule.is_named:
         ports = tuple(PortRange(each.protocol) if isinstance(each, NamedPort) else each for each in ports or ())
-    return replace(rule, peers=tuple(scopes), ports=ports) if scopes else None
+    return replace(rule, peers=peers, ports=ports)
 
 
 def limit_to_allowed(denials: Iterable[RuleEntry], others: Iterable[RuleEntry]) -> Iterator[RuleEntry]:

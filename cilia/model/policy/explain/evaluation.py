@@ -17,6 +17,7 @@ from cilia.model.policy.engine.networks import network_spec_of
 from cilia.model.policy.engine.options import Mode
 from cilia.model.policy.engine.peer_classes import HOST
 from cilia.model.policy.engine.port_ranges import PORT_BITS
+from cilia.model.policy.engine.probes import is_probe
 from cilia.model.policy.engine.rules import Action, Policy, Rule, Selector, Spec, Tier
 from cilia.model.policy.engine.selectors import Peer, selects
 from cilia.model.policy.engine.tiers import Step
@@ -205,7 +206,7 @@ class Evaluator:
             for path, rule in matching
             if rule.deny or (rule.requires_authentication and not self._is_authenticated(peer.peer))
         ):
-            if is_from_host and self.engine.options.probes_pass:
+            if is_from_host and is_probe(subject.peer.ports, packet.protocol, packet.port):
                 return SideVerdict(True, VerdictReason.HOST)
             denied = SideVerdict(False, VerdictReason.RULE, denying)
             if self._audits[egress] and proxied and not (is_from_host and plain):  # Envoy forwards it

@@ -6,7 +6,7 @@ from typing import NamedTuple
 from cilia.contracts.explanations import RulePath
 from cilia.model.policy.engine.engine import Engine
 from cilia.model.policy.engine.rules import PortRange, Rule, Spec
-from cilia.model.policy.engine.unknown_pods import presume_denial
+from cilia.model.policy.engine.unknown_pods import presume_denial, presume_local_denial
 from cilia.model.policy.explain.flow_ends import NOT_ALLOCATED, FlowEnd
 from cilia.model.policy.explain.tiers import (
     TieredRules,
@@ -37,6 +37,12 @@ def subject_rules(specs: Sequence[tuple[str, Spec]], admits_host: bool) -> Subje
     """Return the rules and defaults of the specs that select a subject."""
     rules = tuple((RulePath(key, rule.path), rule) for key, spec in specs for rule in spec.rules)
     presumed = tuple((path, denial) for path, rule in rules if (denial := presume_denial(rule)))
+    presumed += tuple(
+        (RulePath(key, denial.path), denial)
+        for key, spec in specs
+        if spec.denies_unknown_pods
+        for denial in filter(None, map(presume_local_denial, spec.rules))
+    )
     isolated_by = _isolating_policies(specs, egress=False), _isolating_policies(specs, egress=True)
     return SubjectRules(rules, isolated_by, admits_host, presumed=presumed)
 

@@ -17,6 +17,7 @@ from cilia.contracts.ids import EndpointId, Identity, NamedPort, NodeName
 from cilia.contracts.protocols import TRANSPORTS
 from cilia.contracts.tables import Endpoint, EndpointKey
 from cilia.model.policy.engine.events import EndpointsChanged
+from cilia.model.policy.engine.probes import UNREPORTED
 from cilia.model.policy.engine.selectors import ContainerPort
 
 _encode: Final = msgspec.msgpack.Encoder().encode
@@ -39,6 +40,7 @@ class _RefCounts:
     hashes: "array[int]" = field(default_factory=lambda: array("q"))
     """Sorted 64-bit hashes of the addresses, repeated if endpoints share an address."""
     ports: Counter[tuple[NamedPort, ...]] = field(default_factory=Counter)
+    probes: Counter[int] = field(default_factory=Counter)
     unreported: bytearray = field(default_factory=bytearray)
     """JSON items, each followed by a comma: an address that appeared (1) or disappeared (-1)."""
 
@@ -51,6 +53,9 @@ class _RefCounts:
             self._count_address(row.ipv6, step)
         if row.named_ports and (count := self.ports.pop(row.named_ports, 0) + step):
             self.ports[row.named_ports] = count
+        for port in (UNREPORTED,) if row.probe_ports is None else row.probe_ports:
+            if count := self.probes.pop(port, 0) + step:
+                self.probes[port] = count
 
     def _count_address(self, address: str, step: int) -> None:
         hashes, number = self.hashes, hash(address)
@@ -77,7 +82,7 @@ class _RefCounts:
             for name, protocol, port in some
             if protocol.upper() in TRANSPORTS
         )
-        return EndpointsChanged(identity, frozenset(steps) - removed, ports, removed)
+        return EndpointsChanged(identity, frozenset(steps) - removed, ports, removed, frozenset(self.probes))
 
 
 class IdentityEndpoints:

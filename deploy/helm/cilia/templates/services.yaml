@@ -56,6 +56,7 @@
 {{- if eq (toString (.Values.envoy).httpNormalizePath) "false" }}
 {{- $_ := set $special "policy" (dict "http_normalize_path" false) }}
 {{- end }}
+{{- if .Values.besideCilium }}{{ $_ := set $special "policy" (set (dig "policy" dict $special) "beside_cilium" true) }}{{ end }}
 {{- if (.Values.egressGateway).enabled }}{{ $_ := set $special.loadbalancer "egress_gateway" true }}{{ end }}
 {{- if (.Values.hostFirewall).enabled }}
   {{- $_ := set $special "policy" (set (dig "policy" dict $special) "host_firewall" true) }}

@@ -178,6 +178,10 @@ class EndpointLifecycle:
 
         return await self._change_labels(EndpointReference(endpoint), change, uid)
 
+    async def set_probe_ports(self, endpoint: EndpointId, uid: str, ports: tuple[int, ...] | None) -> None:
+        """Publish the ports of a Kubernetes pod's probes."""
+        await self._change_labels(EndpointReference(endpoint), lambda pod: replace(pod, probe_ports=ports), uid)
+
     async def block(self, endpoint: EndpointId) -> None:
         """Drop all packets of a pod until :meth:`set_security_labels` succeeds for it."""
         reference = EndpointReference(endpoint)

@@ -220,4 +220,5 @@ def row_of(node: NodeName, pod: Pod, *, with_names: bool = False) -> Endpoint:
         pod.owner,
         membership,
         pod.is_unready,
+        probe_ports=pod.probe_ports if pod.uid else (),
     )

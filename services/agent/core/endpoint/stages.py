@@ -29,7 +29,13 @@ from services.agent.core.endpoint.veth import PodLink
 from services.agent.core.node.pool import Addresses
 
 
-class CreateReplica(CreateEndpoint, frozen=True):
+class CreatePod(CreateEndpoint, frozen=True):
+    """Request with the fields that only a Kubernetes Pod can supply. No call decodes it."""
+
+    probe_ports: tuple[int, ...] | None = None
+
+
+class CreateReplica(CreatePod, frozen=True):
     """Request to connect a gateway's replica. No call decodes it, so only the agent can make one.
 
     Of its ``labels``, only the Gateway's name counts.
@@ -178,6 +184,7 @@ def new_pod(
         gateway_ipv6=gateways.ipv6 if addresses.ipv6 else "",
         labels=with_networks(labels, request.membership.labels) if request.membership else labels,
         named_ports=request.named_ports,
+        probe_ports=request.probe_ports if isinstance(request, CreatePod) else None,
         netns_cookie=netns_cookie,
         boot=boot,
         attachment=request.attachment,

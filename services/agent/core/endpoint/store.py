@@ -73,6 +73,8 @@ class Pod(Struct, frozen=True, kw_only=True):
     """Those of ``labels`` that are not part of the identity."""
     is_router: bool = False
     """The pod may send with addresses from outside the cluster."""
+    probe_ports: tuple[int, ...] | None = None
+    """TCP ports of the kubelet's probes and hooks; None until Kubernetes has reported them."""
 
     @property
     def dns_names(self) -> tuple[str, ...]:

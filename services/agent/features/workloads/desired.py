@@ -17,7 +17,7 @@ from cilia.contracts.labels import node as node_labels
 from cilia.contracts.services import ZONE_LABEL
 from cilia.contracts.workloads import Machine, Workload
 from services.agent.base.config import Config
-from services.agent.core.endpoint.stages import CreateReplica, replica_security_labels
+from services.agent.core.endpoint.stages import CreatePod, CreateReplica, replica_security_labels
 
 
 class NodeInfo(NamedTuple):
@@ -29,18 +29,17 @@ class NodeInfo(NamedTuple):
 
 
 def with_pod_metadata(request: CreateEndpoint, row: Workload) -> CreateEndpoint:
-    """Add a Kubernetes pod's labels, named ports, pools and owner to an endpoint request."""
+    """Add a Kubernetes pod's labels, ports, pools and owner to an endpoint request."""
     ports: dict[tuple[str, str], NamedPort] = {}
     for port in row.named_ports:  # two containers may use one name; Kubernetes uses the first
         ports.setdefault((port[0], port[1].upper()), port)
-    if row.gateway:
-        request = CreateReplica(**asdict(request), gateway=row.gateway)
     return replace(
-        request,
+        CreateReplica(**asdict(request), gateway=row.gateway) if row.gateway else CreatePod(**asdict(request)),
         labels=_pod_labels(row),
         namespace_labels=_namespace_labels(row),
         service_account=row.service_account,
         named_ports=tuple(ports.values()),
+        probe_ports=row.probe_ports,
         pools=row.pools,
         owner=row.owner,
     )

@@ -1,4 +1,4 @@
-"""Keeps each endpoint's labels, owner and source verification in sync with its Kubernetes pod.
+"""Keeps each endpoint's labels, owner, probes and source verification in sync with its Pod.
 
 All pods are compared at startup, to find changes made while the agent was down. An up-to-date pod
 costs one comparison. An endpoint is left unchanged if the agent has no Kubernetes data for its pod.
@@ -103,6 +103,8 @@ class LabelReconciler:
                     return ""
                 if labels != pod.labels or pod.is_blocked or row.owner not in ("", pod.owner):
                     await self._lifecycle.set_security_labels(endpoint, pod.namespace, labels, row.uid, owner=row.owner)
+                if row.probe_ports != pod.probe_ports:
+                    await self._lifecycle.set_probe_ports(endpoint, row.uid, row.probe_ports)
         except (AgentError, DatapathError, Refused, Unavailable, TimeoutError) as error:
             why = str(error) or f"the policy for the new labels was not enforced within {CHANGE_SECONDS:g} s"
             reason = f"failed to update the labels of pod {pod.full_name}: {why}"

@@ -98,3 +98,22 @@ def test_node_names_are_normalized_to_fit_certificates() -> None:
     assert ours[:3] == ["node1", "ip-10-0-0-1-ec2-internal", "a" * 58]
     assert len(set(ours)) == len(names)
     assert all(is_label(each) and read_principal(f"agent.{each}") for each in ours)
+
+
+def test_probe_ports_are_those_of_all_probes_and_hooks_that_reach_the_pod() -> None:
+    main = {
+        "ports": [{"name": "http", "containerPort": 8080}, {"name": "admin", "containerPort": 22}],
+        "startupProbe": {"httpGet": {"port": "http"}},
+        "livenessProbe": {"grpc": {"port": 9000}},
+        "readinessProbe": {"tcpSocket": {"port": 5432, "host": "192.0.2.1"}},
+        "lifecycle": {"postStart": {"exec": {"command": ["true"]}}, "preStop": {"httpGet": {"port": 8090}}},
+    }
+    sidecar = {
+        "restartPolicy": "Always",
+        "livenessProbe": {"tcpSocket": {"port": 15021}},
+        "readinessProbe": {"httpGet": {"port": "admin"}},
+    }
+    text = msgspec.json.encode(merge(pod("shop/web"), {"spec": {"containers": [main], "initContainers": [sidecar]}}))
+    found = read_pod(msgspec.Raw(text))
+    assert found
+    assert found.probe_ports == (8080, 8090, 9000, 15021)

@@ -24,6 +24,7 @@ from cilia.model.policy.engine.events import (
 from cilia.model.policy.engine.mapstate import ANY_PEER
 from cilia.model.policy.engine.options import Mode, Options
 from cilia.model.policy.engine.pod_addresses import PodAddresses
+from cilia.model.policy.engine.probes import UNREPORTED
 from cilia.model.policy.engine.rules import Block, Policy, PrefixGroup, Selector, cidr_label, parse_prefix
 from cilia.model.policy.engine.selectors import ContainerPort, make_peer, selects
 from cilia.model.policy.engine.verdict import decide
@@ -121,15 +122,36 @@ DENIALS = [
 
 @pytest.mark.parametrize("mode", [Mode.DEFAULT, Mode.ALWAYS])
 @pytest.mark.parametrize("denial", DENIALS)
-def test_health_probe_exemption_overrides_deny_only_for_local_host(denial: str, mode: Mode) -> None:
+def test_only_probed_tcp_ports_pass_a_denial_and_only_for_local_host(denial: str, mode: Mode) -> None:
     denying = policy(f"{DB_ONLY}, {denial}, egressDeny: [{{toEntities: [host]}}], egress: [{{toEntities: [all]}}]")
-    assert reach(engine_with(denying, options=Options(mode))) == set()
+
+    def probed(*ports: int) -> EndpointsChanged:
+        return EndpointsChanged(DB, frozenset(), frozenset(), probes=frozenset(ports))
+
+    def host_passes(protocol: int = TCP) -> bool:
+        subject, peer = (end_of_identity(engine, each, "") for each in (DB, HOST))
+        verdict = Evaluator(engine).evaluate_side(subject, peer, Packet(protocol, 80), egress=False)
+        assert verdict.because is (VerdictReason.HOST if verdict.allowed else VerdictReason.RULE)
+        assert reach(engine, protocol) == ({HOST} if verdict.allowed else set())
+        return verdict.allowed
+
+    engine = engine_with(denying, probed(80), options=Options(mode))
+    assert not host_passes()
     engine = engine_with(denying, options=Options(mode, probes_pass=True))
-    assert reach(engine) == {HOST}
-    assert not allowed(engine, DB, HOST, egress=True)
-    subject, peer = (end_of_identity(engine, each, "") for each in (DB, HOST))
-    verdict = Evaluator(engine).evaluate_side(subject, peer, Packet(TCP, 80), egress=False)
-    assert (verdict.allowed, verdict.because) == (True, VerdictReason.HOST)
+    assert not host_passes()
+    for ports, passes in (((81,), False), ((80, 81), True), ((), False), ((UNREPORTED,), True)):
+        assert engine.is_affected_by(probed(*ports))
+        engine.apply([probed(*ports)])
+        assert host_passes() is passes
+        assert not host_passes(UDP)
+        assert not allowed(engine, DB, HOST, egress=True)
+
+
+def test_node_reaches_all_ports_of_a_pod_under_default_deny_whatever_its_probes() -> None:
+    probed = EndpointsChanged(DB, frozenset(), frozenset(), probes=frozenset({81}))
+    denying = policy(f"{DB_ONLY}, ingressDeny: [{{fromEntities: [world]}}]")
+    engine = engine_with(denying, probed, options=Options(probes_pass=True))
+    assert reach(engine) == reach(engine, UDP) == reach(engine, port=81) == {HOST}
 
 
 def test_clusterwide_empty_selector_matches_only_workloads() -> None:

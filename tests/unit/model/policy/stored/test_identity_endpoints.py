@@ -6,6 +6,7 @@ from hypothesis import strategies as st
 from cilia.contracts.ids import EndpointId, Identity, NodeName
 from cilia.contracts.tables import Endpoint, EndpointKey
 from cilia.model.policy.engine.events import EndpointsChanged
+from cilia.model.policy.engine.probes import UNREPORTED
 from cilia.model.policy.engine.selectors import ContainerPort
 from cilia.model.policy.stored.identity_endpoints import EndpointEvent, IdentityEndpoints
 from tests.property.examples import examples
@@ -15,9 +16,12 @@ NODE = NodeName("n1")
 HTTP, SQL = ("http", "tcp", 8080), ("sql", "TCP", 5432)
 
 
-def put(number: int, *ports: tuple[str, str, int], of: Identity = WEB, ipv6: str = "") -> EndpointEvent:
+def put(
+    number: int, *ports: tuple[str, str, int], of: Identity = WEB, ipv6: str = "", probes: tuple[int, ...] | None = ()
+) -> EndpointEvent:
     key = EndpointKey(NODE, EndpointId(number))
-    return EndpointEvent(key, Endpoint(NODE, key.id, of, f"10.0.0.{number}", ipv6, "shop", f"web{number}", ports))
+    row = Endpoint(NODE, key.id, of, f"10.0.0.{number}", ipv6, "shop", f"web{number}", ports, probe_ports=probes)
+    return EndpointEvent(key, row)
 
 
 def gone(number: int) -> EndpointEvent:
@@ -112,3 +116,14 @@ def test_replaying_endpoint_index_changes_reproduces_its_current_state(history: 
             mine = [row for row in rows.values() if row.identity == identity]
             assert found == {row.ipv4 for row in mine}
             assert names[identity] == {name for row in mine for name, _, _ in row.named_ports} - {"odd"}
+
+
+def test_identity_has_the_probes_of_all_its_pods_and_unreported_ones_until_each_pod_reports() -> None:
+    held = IdentityEndpoints()
+    for event, probes in (
+        (put(1, probes=(80, 81)), {80, 81}),
+        (put(2, probes=None), {80, 81, UNREPORTED}),
+        (put(2, probes=(80,)), {80, 81}),
+        (gone(1), {80}),
+    ):
+        assert [each.probes for each in held.take([event])] == [probes]
