@@ -158,6 +158,10 @@ class Endpoint(Row, frozen=True):
     """Services that select the pod send it no new flows. Only a gateway's replica reports this."""
     is_on_cilium: bool = False
     """The pod's node runs Cilium, which enforces the pod's own policy."""
+    omitted_labels: tuple[str, ...] | None = None
+    """The pod's labels that its identity lacks, without their values for a remote cluster's pod.
+    The identity component sets them; None means that release 0.4 wrote the row.
+    """
     probe_ports: tuple[int, ...] | None = None
     """TCP ports of the kubelet's probes and hooks; None if an older release has written the row."""
 

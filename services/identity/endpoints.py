@@ -52,6 +52,15 @@ class EndpointIndex:
             if not cluster_of(node):
                 yield from list(self._by_node.get(node, {}).values())
 
+    @property
+    def nodes(self) -> list[str]:
+        """The nodes of all clusters that have endpoints."""
+        return list(self._by_node)
+
+    def on_node(self, node: str) -> list[Endpoint]:
+        """Return the endpoints of a node."""
+        return list(self._by_node.get(node, {}).values())
+
     def in_namespace(self, namespace: str) -> list[Endpoint]:
         """Return the endpoints of a namespace in all clusters."""
         return list(self._by_namespace.get(namespace, {}).values())
@@ -165,6 +174,7 @@ def _intern(value: Any) -> Any:
 def _compact(row: Endpoint) -> Endpoint:
     """Return an equal row that shares its repetitive values with other rows."""
     identity, namespace, ports, owner = _intern((row.identity, row.namespace, row.named_ports, row.owner))
+    row = replace(row, omitted_labels=_intern(row.omitted_labels)) if row.omitted_labels else row
     node, probes = _intern(row.node), _intern(row.probe_ports)
     return replace(
         row, node=node, identity=identity, namespace=namespace, named_ports=ports, owner=owner, probe_ports=probes
