@@ -21,6 +21,13 @@ from cilia.store.replica.barrier import Barrier
 RESPONSE_SECONDS: Final = 3.0
 _OPTIONAL_ROLES: Final = (Role.KUBERNETES, Role.MESH, Role.RECORDER, Role.OPERATOR)
 """Components without which objects are still enforced."""
+_AGENT: Final = "agent "
+_OLDER_AGENTS: Final = "; some agents run an older release"
+
+
+def awaits_agents(problem: Problem) -> bool:
+    """Return True if a kind was refused because of agents, whose upgrade can take hours."""
+    return problem.message.endswith(_OLDER_AGENTS)
 
 
 async def require_known_kinds(bus: Bus, barrier: Barrier, stored: Collection[str], written: Iterable[str]) -> None:
@@ -42,6 +49,7 @@ async def require_known_kinds(bus: Bus, barrier: Barrier, stored: Collection[str
             "wait until 'cilia status' shows them; during an upgrade, finish it, including the new permissions "
             "('cilia pki init' and 'cilia pki authorize'), and check it with 'cilia version'"
         )
+        text += _OLDER_AGENTS if any(each.startswith(_AGENT) for each in older) else ""
         raise Refused(Problem(ProblemCode.CONFLICT, text, "kind", kind))
 
 
@@ -56,6 +64,6 @@ async def _find_older(bus: Bus, role: Role, edition: int) -> list[str]:
         return [f"{role} (no response)"]
     older = [f"{role} {each.replica}" for each in replicas if each.build.edition < edition]
     groups = (group for each in replicas for group in each.agents if group.build.edition < edition)
-    older += [f"agent {name}" for group in groups for name in group.names]
+    older += [_AGENT + name for group in groups for name in group.names]
     is_complete = any(each.leading and each.expected_replicas <= len(replicas) for each in replicas)
     return older if is_complete else [*older, f"{role} (a replica or the leader is missing)"]

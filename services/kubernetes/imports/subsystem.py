@@ -1,7 +1,6 @@
 """Runs the tasks that import Kubernetes objects into Cilia, while this replica is the leader."""
 
 import asyncio
-import logging
 from collections import ChainMap
 from collections.abc import Callable
 from typing import Final
@@ -12,13 +11,14 @@ from cilia.contracts.keys import Keys
 from cilia.contracts.kinds import kind_of
 from cilia.contracts.pod_pools import PodPoolSpec
 from cilia.contracts.service_objects import PoolSpec
-from cilia.runtime.concurrency.notify import Signal, finishes_within
+from cilia.runtime.concurrency.notify import Signal
 from cilia.runtime.concurrency.time_slice import TimeSlice
 from cilia.runtime.diagnostics.metrics import Metrics
 from cilia.runtime.errors import Unavailable
 from cilia.runtime.process.lifecycle import Loop, LoopFailed, supervise
 from services.kubernetes.config import Config
 from services.kubernetes.imports.enforcement import EnforcementStates
+from services.kubernetes.imports.gate import ImportGate
 from services.kubernetes.imports.gateways import GATEWAY_KINDS, TRUST_KINDS
 from services.kubernetes.imports.importer import ImportCounters, Importer, Refusal, awaits_upgrade
 from services.kubernetes.imports.inventory import Inventory
@@ -30,12 +30,6 @@ from services.kubernetes.tables import TableStore
 from services.kubernetes.term import LeaderTask, Term
 from services.kubernetes.watches import Watches
 
-log = logging.getLogger(__name__)
-
-START_SECONDS: Final = 120.0
-"""Maximum wait for the first policy import, so that a stuck policy cannot block new pods
-forever.
-"""
 POLL_SECONDS: Final = 0.05
 MAX_WARNINGS: Final = 5
 _POLICY_KINDS: Final = (*POLICY.kinds, EgressPolicySpec.kind)
@@ -65,7 +59,7 @@ class Imports:
 
     @property
     def warnings(self) -> tuple[str, ...]:
-        """Describes the refused policies in whose place nothing is stored, and waiting gateways."""
+        """Describes the refused policies in whose place nothing is stored, and what has to wait."""
         refusals = self._parts.refusals.items() if self._parts else ()
         found = sorted(
             f"the current version of {key} is not enforced: {each.problem.message}"
@@ -77,7 +71,8 @@ class Imports:
         held = (each.problem for key, each in refusals if kind_of(key) in GATEWAY_KINDS)
         if problem := next(filter(awaits_upgrade, held), None):
             more.append(f"Gateways and Ingresses are not imported yet: {problem.message}")
-        return *found[:MAX_WARNINGS], *more, *self.sources.warnings
+        waiting = self._parts.gate.warnings if self._parts else ()
+        return *waiting, *found[:MAX_WARNINGS], *more, *self.sources.warnings
 
     def is_stored(self, key: str) -> bool:
         """Return True if the current version of an object is imported."""
@@ -119,13 +114,11 @@ class Imports:
         """Wrap ``work`` so that it starts after the initially listed policies have been imported.
 
         Otherwise a new installation would connect pods before the policies that isolate them exist.
+        There is no timeout. Cilia's own pods use the host's network, so they do not wait for this.
         """
 
         async def later(term: Term) -> None:
-            if not await finishes_within(START_SECONDS, self._caught_up.wait()):
-                log.warning(
-                    "some policies are still not imported after %g s; allowing pods to start anyway", START_SECONDS
-                )
+            await self._caught_up.wait()
             await work(term)
 
         return later
@@ -138,7 +131,8 @@ class Imports:
             await asyncio.sleep(POLL_SECONDS)
 
     async def _signal_caught_up(self, parts: "_ImportLoops") -> None:
-        await parts.wait_for_policies()
+        if not self._caught_up.is_set():
+            await parts.gate.wait((PodPoolSpec.kind, *_POLICY_KINDS))
         self._caught_up.set()
         await asyncio.Event().wait()
 
@@ -169,6 +163,7 @@ class _ImportLoops:
             for owner in STORES
         }
         self.refusals = ChainMap[str, Refusal](*(each.refusals for each in self._importers.values()))
+        self.gate = ImportGate(term, sources, inventory, self.refusals)
         self._derived = TableStore(term.bus, CONDITIONS, lambda key, _: key)
         self._status = StatusWriter(
             term.api,
@@ -191,18 +186,6 @@ class _ImportLoops:
             "status": self._status.run,
             "events": self._status.events.run,
         }
-
-    async def wait_for_policies(self) -> None:
-        """Wait until every existing pod pool and policy is stored or rejected."""
-        await self._inventory.reach_in_time(1)
-        for kind in (PodPoolSpec.kind, *_POLICY_KINDS):
-            for key in await self._sources.wait_listed(kind):
-                while self._sources.get(key) and key not in self._inventory.stored and not self._is_rejected(key):  # noqa: ASYNC110
-                    await asyncio.sleep(POLL_SECONDS)
-
-    def _is_rejected(self, key: str) -> bool:
-        """A new kind is not rejected while it waits for components that are still starting."""
-        return key in self.refusals and not awaits_upgrade(self.refusals[key].problem)
 
     async def wait_all_handled(self, term: Term, running: Callable[[], object]) -> bool:
         """Wait until each object has been stored, deleted or rejected at least once.

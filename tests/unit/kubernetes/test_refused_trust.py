@@ -8,7 +8,9 @@ from services.kubernetes.imports.subsystem import Imports
 
 
 def warnings_for(problem, *keys):
-    parts = SimpleNamespace(refusals=dict.fromkeys(keys, Refusal("{}", problem, is_final=False)))
+    parts = SimpleNamespace(
+        gate=SimpleNamespace(warnings=()), refusals=dict.fromkeys(keys, Refusal("{}", problem, is_final=False))
+    )
     return Imports.warnings.fget(SimpleNamespace(_parts=parts, sources=SimpleNamespace(warnings=())))
 
 

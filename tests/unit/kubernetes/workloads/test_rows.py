@@ -39,7 +39,7 @@ def test_incremental_pod_and_namespace_updates_match_full_recomputation(
             heard |= changed
         whole = {
             WorkloadKey(NodeName(each.node), name[0], name[2]): Workload(
-                each.uid, each.labels, namespaces[name[0]].labels
+                each.uid, each.labels, namespaces[name[0]].labels, probe_ports=()
             )
             for name, each in pods.items()
             if name[0] in namespaces
