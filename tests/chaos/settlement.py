@@ -1,6 +1,7 @@
 """Checks after each chaos round that the cluster has recovered and has the requested state."""
 
 import asyncio
+import re
 from collections import Counter
 from collections.abc import Callable
 from dataclasses import dataclass
@@ -11,7 +12,6 @@ import msgspec
 
 from cilia.cli.localcluster.cluster import LocalCluster
 from cilia.contracts.keys import Keys
-from cilia.contracts.recovery import APPLIED
 from cilia.contracts.tables import Endpoint, PolicyObject
 from cilia.store.kvstore import Record
 from cilia.store.replica.marks import Marks, Step
@@ -59,11 +59,13 @@ class Settlement:
         return {name: problem for name, problem in found.items() if problem}
 
     async def _has_recovered(self) -> bool:
-        """Give up the applied policies that an empty etcd has lost, and check that nodes go on."""
+        """Give up the applied objects that an empty etcd has lost, and check that nodes go on."""
         keys = Keys(self.cluster.layout.name)
         marks = Marks(keys, (each for each in await read_etcd(self.cluster) if each.key.startswith(keys.histories)))
-        if APPLIED in marks.sources and marks.is_before(Step.READ, APPLIED) and not marks.was_used:
-            await asyncio.to_thread(Policies(self.cluster).cilia, "recovery", "skip", APPLIED)
+        if marks.is_before(Step.RELEASED):
+            cilia = Policies(self.cluster).cilia
+            if lost := re.findall(r"waiting for (applied[\w-]*):", (await asyncio.to_thread(cilia, "status")).stdout):
+                await asyncio.to_thread(cilia, "recovery", "skip", *lost)
         return not marks.is_before(Step.RELEASED)
 
     async def _is_imported(self) -> bool:

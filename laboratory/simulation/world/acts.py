@@ -156,10 +156,11 @@ class Acts(Faults):
             return
 
     async def abandon(self) -> None:
-        """Give up the applied policies that an empty etcd has lost, as ``cilia recovery skip``."""
+        """Give up the applied objects that an empty etcd has lost, as ``cilia recovery skip``."""
         with suppress(Refused, Unavailable):
-            if APPLIED in (await self._ask("ipam", "status", Empty(), ReplicaStatus)).awaited:
-                await self._ask("ipam", "skip", SkipSources((APPLIED,)), Empty)
+            awaited = (await self._ask("ipam", "status", Empty(), ReplicaStatus)).awaited
+            if lost := tuple(each for each in awaited if each.startswith(APPLIED)):
+                await self._ask("ipam", "skip", SkipSources(lost), Empty)
 
     async def _change(self, register: Register[V], value: V, owner: str, call: str, message: Message) -> None:
         request, members = register.begin(value), self._members()
