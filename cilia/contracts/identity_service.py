@@ -43,6 +43,10 @@ class AllocatePrefixes(Message, frozen=True):
     prefixes: tuple[str, ...]
     node_criteria: tuple[tuple[CriterionKind, str], ...] = ()
     """Criteria by which the policy distinguishes nodes. The response waits for their labels."""
+    pod_criteria: tuple[str, ...] = ()
+    """Label keys and networks by which the change tells pods apart (:mod:`~.pod_criteria`). The
+    response does not wait for the pods' new identities.
+    """
 
 
 class ReleaseIdentity(Message, frozen=True):
@@ -63,6 +67,8 @@ class PublishEndpoint(NodeMessage, frozen=True):
     endpoint: Endpoint
     labels: tuple[str, ...]
     incarnation: Incarnation
+    identity_labels: tuple[str, ...] = ()
+    """The labels of the identity in the row, as :class:`Published` gave them; empty if unknown."""
 
     @property
     def signer(self) -> NodeName:
@@ -79,6 +85,8 @@ class Published(Message, frozen=True):
     """In a recovery, the other labels that etcd has for the identity in the request, if any."""
     ignored_labels: tuple[str, ...] = ()
     """The labels of the request that the label filter keeps out of the identity."""
+    identity_labels: tuple[str, ...] = ()
+    """The labels of the identity, without those of named ports."""
 
 
 class RepublishEndpoints(NodeMessage, frozen=True):
