@@ -120,21 +120,20 @@ class ChangeWaiter:
         return tuple(key for key, each in self.informer.stored.items() if each.revision == revision)
 
     async def _wait_for_pods(self, request: WaitRealised) -> Realised:
-        if request.keys is None:
-            return await self.revisions.wait(request)
+        keys = request.keys or ()
         now, seconds = asyncio.get_running_loop().time, wait_seconds(request.timeout_seconds)
         revision, deadline = request.revision or self.informer.ledger.newest, now() + seconds
-        is_of_services = any(key.startswith(SERVICE_KEYS) for key in request.keys)
+        is_of_services = any(key.startswith(SERVICE_KEYS) for key in keys)
         try:
             async with asyncio.timeout(max(seconds, AGENT_SECONDS)):  # another change may occupy the engine
                 await self.informer.reach(revision)
-                scope = await self.informer.turns.run(partial(self._find_scope, revision, request.keys, is_of_services))
+                scope = await self.informer.turns.run(partial(self._find_scope, revision, keys, is_of_services))
         except TimeoutError:
             return Realised(revision, False)
         if is_of_services:  # the ledger has only changes of policies, so the nodes are asked
             progress, unconfirmed = Realised(revision, True), revision
         else:
-            subjects, unconfirmed = scope.subjects if request.keys else None, Revision(0)
+            subjects, unconfirmed = scope.subjects if keys else None, Revision(0)
             progress = await self.revisions.wait(WaitRealised(revision, deadline - now()), subjects)
         poll = NodePoll()
 
