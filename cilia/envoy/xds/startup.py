@@ -14,8 +14,6 @@ CONNECTIONS: Final = "envoy.resource_monitors.global_downstream_max_connections"
 _SUPERVISOR: Final = "supervisor"
 _RUNTIME: Final = {
     "re2.max_program_size.error_level": 1 << 30,  # Cilia's parsers have their own limit
-    # Otherwise one allowed value of a repeated header would let the other values pass.
-    "envoy.reloadable_features.match_headers_individually": False,
     "envoy.reloadable_features.fixed_heap_use_allocated": True,  # freed memory ends an overload
     # Otherwise Envoy rewrites %PER_REQUEST_STATE(a)% in header values, even if escaped.
     "envoy.reloadable_features.remove_legacy_route_formatter": True,
@@ -43,7 +41,9 @@ def command_line(program: str, bootstrap: Message, *, workers: int, drain_second
     ]
 
 
-def base_bootstrap(node_id: str, xds_socket: str | Path, statistics: Sequence[Message]) -> Message:
+def base_bootstrap(
+    node_id: str, xds_socket: str | Path, statistics: Sequence[Message], runtime: Message | None = None
+) -> Message:
     """Return a configuration that fetches all resources by delta ADS, and keeps few statistics."""
     retry = {"retry_back_off": {"base_interval": "0.05s", "max_interval": "0.5s"}}
     service = {"envoy_grpc": {"cluster_name": _SUPERVISOR, "retry_policy": retry}}
@@ -61,7 +61,10 @@ def base_bootstrap(node_id: str, xds_socket: str | Path, statistics: Sequence[Me
             "lds_config": FROM_SUPERVISOR,
         },
         "layered_runtime": {
-            "layers": [{"name": "static", "static_layer": _RUNTIME}, {"name": "admin", "admin_layer": {}}]
+            "layers": [
+                {"name": "static", "static_layer": _RUNTIME | (runtime or {})},
+                {"name": "admin", "admin_layer": {}},
+            ]
         },
         # Other statistics would cost time for each request and memory for each listener.
         "stats_config": {"stats_matcher": {"inclusion_list": {"patterns": list(statistics)}}},

@@ -17,6 +17,7 @@ from services.gateway.resources.clusters import Clusters
 from services.gateway.resources.denials import Denials, route_guard
 from services.gateway.resources.encoding import encode, encode_json
 from services.gateway.resources.filters import GRPC_WEB_FILTER, combine, header_fields, path_rewrite, redirect_action
+from services.gateway.resources.header_guard import guard_headers
 from services.gateway.resources.retries import own_policy
 
 _ROUTE: Final = "envoy.config.route.v3.Route"
@@ -81,7 +82,9 @@ def route_entries(
                     )
                 else:
                     routes.append(encode(_ROUTE, **fields, direct_response=failure))
-            yield Entry(match_rank(route, rule, match), part, position, tuple(routes), match == Match())
+            guard = guard_headers(match.headers)
+            guarded = tuple(each + guard for each in routes)
+            yield Entry(match_rank(route, rule, match), part, position, guarded, match == Match())
 
 
 def _shares(rule: RouteRule) -> Iterator[_Share]:

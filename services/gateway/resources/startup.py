@@ -14,6 +14,8 @@ _STATISTICS: Final = (
     *({"exact": f"http.{STAT_PREFIX}.downstream_{each}"} for each in _HTTP_STATISTICS),
     *({"exact": f"listener.{STAT_PREFIX}.downstream_{each}"} for each in ("cx_active", "cx_total")),
 )
+_RUNTIME: Final = {"envoy.reloadable_features.match_headers_individually": False}
+"""Routes compare the joined values of a repeated header. Without it, header_guard refuses them."""
 _SHORTER_TIMEOUTS: Final = {
     "@type": "type.googleapis.com/envoy.config.overload.v3.ScaleTimersOverloadActionConfig",
     "timer_scale_factors": [
@@ -28,7 +30,7 @@ def bootstrap(
     *, node_id: str, xds_socket: str | Path, admin_socket: str | Path, max_memory_mib: int, max_connections: int
 ) -> Message:
     """Return the bootstrap configuration. Envoy fetches all else by delta ADS."""
-    return base_bootstrap(node_id, xds_socket, _STATISTICS) | {
+    return base_bootstrap(node_id, xds_socket, _STATISTICS, _RUNTIME) | {
         "admin": {"address": {"pipe": {"path": str(admin_socket), "mode": 0o600}}, "ignore_global_conn_limit": True},
         # A Service without traffic then costs no memory in the worker threads.
         "cluster_manager": {"enable_deferred_cluster_creation": True},

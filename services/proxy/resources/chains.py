@@ -7,7 +7,7 @@ from cilia.envoy.access_log import FAILURE_HEADER, Action, http_log_fields, rout
 from cilia.envoy.xds.messages import FROM_SUPERVISOR, NO_TIMEOUT, Message, digest, extension
 from cilia.envoy.xds.session import CLUSTER
 from cilia.model.http.precedence import refuses_clear_text, untrusted_headers
-from services.proxy.resources import clusters, header_actions, paths, protocols, tls
+from services.proxy.resources import clusters, header_actions, header_values, paths, protocols, tls
 from services.proxy.resources.routes import SET_ENDS_HEADER
 from services.proxy.resources.stream_reports import with_reports
 from services.proxy.resources.translation import Translation
@@ -75,6 +75,7 @@ FORWARD_CLOSE: Final = extension(
 _CONNECTION_MANAGER: Final[Message] = {
     "http_filters": [
         paths.FILTER,
+        header_values.FILTER,
         *header_actions.FILTERS,
         FORWARD_CLOSE,
         extension("filters.http.router.v3.Router", suppress_envoy_headers=True, dynamic_stats=False),

@@ -88,7 +88,7 @@ def filter_settings(translation: Translation) -> Message:
     if not rules:
         return {}
     constants = {"RULES": rules, "KINDS": list(HEADER_ACTIONS), "MATCHED": _MATCHED, "CONNECTION": _CONNECTION}
-    script = "".join(f"local {name} = {_lua_literal(value)}\n" for name, value in constants.items()) + _SCRIPT
+    script = "".join(f"local {name} = {lua_literal(value)}\n" for name, value in constants.items()) + _SCRIPT
     settings = {"actions": typed("filters.http.lua.v3.LuaPerRoute", source_code={"inline_string": script})}
     if expressions:
         tests = [_regex_test(header, expression, key) for (header, expression), key in expressions.items()]
@@ -139,12 +139,12 @@ def _regex_test(header: str, expression: str, key: str) -> Message:
     }
 
 
-def _lua_literal(value: object) -> str:
+def lua_literal(value: object) -> str:
     """Return a Lua literal. Every byte of a string is escaped, so that text cannot become code."""
     if isinstance(value, dict):
-        return "{" + ",".join(f"{name}={_lua_literal(each)}" for name, each in value.items()) + "}"
+        return "{" + ",".join(f"{name}={lua_literal(each)}" for name, each in value.items()) + "}"
     if isinstance(value, list):
-        return "{" + ",".join(map(_lua_literal, value)) + "}"
+        return "{" + ",".join(map(lua_literal, value)) + "}"
     if isinstance(value, str):
         return '"' + "".join(f"\\{byte}" for byte in value.encode()) + '"'
     return "true" if value else "false"

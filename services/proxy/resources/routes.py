@@ -20,7 +20,7 @@ from cilia.model.http.precedence import (
     originations,
     request_order,
 )
-from services.proxy.resources import clusters, header_actions, paths, protocols, tls
+from services.proxy.resources import clusters, header_actions, header_values, paths, protocols, tls
 from services.proxy.resources.stream_reports import route_metadata
 from services.proxy.resources.translation import Translation
 
@@ -61,7 +61,7 @@ def route_configuration(translation: Translation) -> Message:
     if allows_other_protocols(policy):
         upgrades = {"upgrade_configs": [{"upgrade_type": each} for each in protocols.OTHER_UPGRADES]}
         routes = [each | {"route": each["route"] | upgrades} if "route" in each else each for each in routes]
-    filters = header_actions.filter_settings(translation)
+    filters = header_actions.filter_settings(translation) | header_values.filter_settings(policy)
     host = {"name": "all", "domains": ["*"], "routes": routes, "typed_per_filter_config": filters}
     return {
         "name": translation.name("routes"),
@@ -138,22 +138,27 @@ def _rule_routes(translation: Translation, http: HttpRule, *, scope: Message, co
         translation.report(error)
         return
     fields = ((":method", http.method), (":path", http.path), (":authority", http.host))
-    required = [{"name": name, **_regex_matcher(expression)} for name, expression in fields if expression]
+    lines = [{"name": name, **_regex_matcher(expression)} for name, expression in fields if expression]
     checked = [each for each in headers if each[0].mismatch == HeaderMismatch.FAIL]
-    required += map(_exact_matcher, checked)
-    match = (_TUNNEL if allows_tunnel(http) else _ANY_PATH) | scope
+    match = (_TUNNEL if allows_tunnel(http) else _ANY_PATH) | scope | {"headers": lines}
+    for each in checked:
+        match = _with_header(match, each, is_equal=True)
     metadata = route_metadata((header_name(header), value) for header, value in checked)
     for each in headers:
         if each[0].mismatch == HeaderMismatch.LOG:
-            differs = _exact_matcher(each) | {"invert_match": True, "treat_missing_header_as_empty": bool(each[1])}
-            conditions = {"headers": [*required, differs]}
-            yield {"name": route_name(Action.AUDIT, cookie), "match": match | conditions, **metadata}
-    yield {"name": route_name(Action.ALLOW, cookie), "match": match | {"headers": required}, **metadata}
+            differs = _with_header(match, each, is_equal=False)
+            yield {"name": route_name(Action.AUDIT, cookie), "match": differs, **metadata}
+    yield {"name": route_name(Action.ALLOW, cookie), "match": match, **metadata}
 
 
-def _exact_matcher(header: _Header) -> Message:
+def _with_header(match: Message, header: _Header, *, is_equal: bool) -> Message:
+    """Add the condition that a header has, or lacks, its value. An empty value stands for any."""
     name, value = header_name(header[0]), header[1]
-    return {"name": name, "string_match": {"exact": value}} if value else {"name": name, "present_match": True}
+    if value:
+        field, condition = "dynamic_metadata", header_values.equals(name, value) | {"invert": not is_equal}
+    else:
+        field, condition = "headers", {"name": name, "present_match": True, "invert_match": not is_equal}
+    return match | {field: [*match.get(field, ()), condition]}
 
 
 def _regex_matcher(expression: str) -> Message:
