@@ -7,6 +7,7 @@ from typing import Final
 
 import msgspec
 
+from cilia.contracts.gateway_denials import gateway_of_admissions
 from cilia.contracts.host_policy import is_host_version
 from cilia.contracts.identities import FIRST_ALLOCATED, PREFIX_SCOPE
 from cilia.contracts.ids import EndpointId, Identity, NodeName
@@ -16,7 +17,8 @@ from cilia.contracts.node_addresses import AddressLabels, address_keys
 from cilia.contracts.service_parts import read_part, unreadable_part
 from cilia.contracts.tables import Endpoint, EndpointKey, PolicyObject
 from cilia.model.policy.engine.clusters import remote_labels
-from cilia.model.policy.engine.events import NetworksChanged, ServiceChanged
+from cilia.model.policy.engine.events import NetworksChanged, PolicyPut, ServiceChanged
+from cilia.model.policy.engine.gateway_admissions import admitting_policy, decode_admissions
 from cilia.model.policy.stored.identity_endpoints import EndpointEvent
 from cilia.model.policy.stored.networks import read_networks, unreadable_networks
 from cilia.model.policy.stored.policies import unreadable_row
@@ -73,6 +75,7 @@ class LayoutEvent:
 Event = (
     LayoutEvent
     | PolicyEvent
+    | PolicyPut
     | AddressEvent
     | IdentityEvent
     | EndpointEvent
@@ -113,6 +116,8 @@ def _read_rare_event(keys: Keys, key: str, value: bytes | None) -> Event | None:
         return NetworksChanged(key, None if value is None else read_networks(keys, key, value))
     if key == layout_key(keys):
         return LayoutEvent(requires_reload(value), shared_epoch(value))
+    if gateway := gateway_of_admissions(keys, key):
+        return PolicyPut(admitting_policy(gateway, decode_admissions(value) if value else ()))
     return _read_host_record(keys, key, value)
 
 
@@ -135,6 +140,8 @@ def unreadable_event(keys: Keys, key: str) -> Event | None:
         return ServiceChanged(name, unreadable_part(name))
     if key.startswith((keys.pools, keys.remotes)):
         return NetworksChanged(key, unreadable_networks(keys, key))
+    if gateway := gateway_of_admissions(keys, key):
+        return PolicyPut(admitting_policy(gateway, ()))
     return _read_host_record(keys, key, None)
 
 

@@ -7,7 +7,7 @@ from typing import Final, NamedTuple
 from msgspec import DecodeError
 from msgspec.json import decode
 
-from cilia.contracts.gateway_denials import backends_keys
+from cilia.contracts.gateway_denials import admission_key, backends_keys, gateway_of_admissions
 from cilia.contracts.gateway_secrets import SecretAccess, access_keys
 from cilia.contracts.ids import Identity, NodeName
 from cilia.contracts.keys import Keys
@@ -35,10 +35,14 @@ class GatewayBackends:
         version: Grows with each change that may alter a denial.
         listed: The identity of the pod at each address that a Service lists; 0 if there is none.
         node_addresses: The addresses of all nodes.
+        admissions: The gateways that have a record of admissions, which the engine reads.
+        admitted_at: A revision that is no older than the latest change of those records.
     """
 
     def __init__(self) -> None:
         self.records: dict[GatewayNode, tuple[str, ...]] = {}
+        self.admissions: frozenset[str] = frozenset()
+        self.admitted_at = 0
         self.version = 0
         self.changed = Wakeup()
         self.listed: dict[str, Identity] = {}
@@ -47,6 +51,11 @@ class GatewayBackends:
         self._services: set[str] = set()
         self._named_ports: set[int] = set()
 
+    @property
+    def verdict_keys(self) -> list[str]:
+        """The keys under which verdicts report admissions."""
+        return [*map(admission_key, self.admissions)]
+
     def apply(self, step: Reset | Changes, keys: Keys) -> None:
         """Apply a step of etcd. An unreadable record is written again at its agent's next call."""
         prefix, records = backends_keys(keys), {} if isinstance(step, Reset) else self.records
@@ -54,14 +63,19 @@ class GatewayBackends:
         if not written and not isinstance(step, Reset):
             return
         records = dict(records)  # the engine's thread may be reading them
+        admissions = set(() if isinstance(step, Reset) else self.admissions)
         for event in written:
+            if gateway := gateway_of_admissions(keys, event.key):
+                (admissions.discard if event.removed else admissions.add)(gateway)
+                self.admitted_at = step.revision
+                continue
             gateway, _, node = event.key.removeprefix(prefix).rpartition("/")
             records.pop(place := GatewayNode(gateway, NodeName(node)), None)
             with suppress(DecodeError, UnicodeDecodeError):
                 records[place] = decode(b"" if event.removed else event.record.value, type=tuple[str, ...])
         if isinstance(step, Reset) or not self.records:  # no events were noted
             self.listed = {}
-        self.records = records
+        self.records, self.admissions = records, frozenset(admissions)
         self._services = {name.partition(":")[0] for names in records.values() for name in names}
         self._services.update(each.gateway for each in records)
         self.touch()
@@ -84,7 +98,7 @@ class GatewayBackends:
 
     def note(self, events: Iterable[Event]) -> None:
         """Take note of a revision's events."""
-        if self.records and any([*map(self._matters, events)]):
+        if (self.records or self.admissions) and any([*map(self._matters, events)]):
             self.touch()
 
     def touch(self) -> None:

@@ -13,6 +13,8 @@ from cilia.contracts.labels import DEFAULT_SOURCE, NAMESPACE
 from cilia.model.policy.engine.rules import Clusters, LabelView, Operator, Requirement, Selector
 
 INGRESS_KEY: Final = (INGRESS.source, INGRESS.key)
+REMOTE_GATEWAY_KEY: Final = ("mesh", "gateway")
+"""A label that selectors see on the replicas of other clusters (:mod:`~.remote_gateways`)."""
 GATEWAY_KEYS: Final = (GATEWAY_KEY, GATEWAY_NAME_KEY)
 _HAS_GATEWAY: Final = Requirement(DEFAULT_SOURCE, GATEWAY_KEY, Operator.EXISTS)
 ALL_REPLICAS: Final = Selector((_HAS_GATEWAY,), clusters=Clusters.LOCAL)
