@@ -27,6 +27,7 @@ MAX_UPDATE_BYTES: Final = 1 << 30
 MAX_REPORT_BYTES: Final = 1 << 20
 """Limit of a frame from a replica, which the agent does not trust."""
 MAX_REFUSED: Final = 500
+MAX_REVOKED: Final = 50_000
 MAX_REASON_CHARACTERS: Final = 300
 _HEADER: Final = struct.Struct("!IB")
 
@@ -67,6 +68,16 @@ class DeniedBackends(Row, frozen=True):
     backends: tuple[str, ...]
     is_inverted: bool = False
     """``backends`` lists the only ones that are not denied."""
+    named_ports: tuple[str, ...] = ()
+    elsewhere: tuple[str, ...] = ()
+    """The backends that are denied on the listeners other than ``named_ports``."""
+    is_elsewhere_inverted: bool = False
+
+    def denies(self, backend: str, listener: str) -> bool:
+        """Return True if the clients must not use a backend through a listener's port."""
+        if listener not in self.named_ports and (backend in self.elsewhere) != self.is_elsewhere_inverted:
+            return True
+        return (backend in self.backends) != self.is_inverted
 
 
 class Update(Struct, frozen=True, kw_only=True):
@@ -101,6 +112,10 @@ class Status(Struct, frozen=True, kw_only=True):
     refused: dict[str, str] = msgspec.field(default_factory=dict)
     is_draining: bool = False
     envoy_version: str = ""
+    checks_listeners: bool = False
+    """The replica knows ``DeniedBackends.named_ports``."""
+    revoked: tuple[int, ...] = ()
+    """Inodes of Envoy's sockets that the agent must abort, because their clients lost a backend."""
 
 
 class Requests(Struct, frozen=True, kw_only=True):

@@ -29,7 +29,8 @@ from services.gateway.delivery import Delivery, Rejected
 from services.gateway.envoy import UNREADY_MISSES, Envoy, EnvoyFailed, run_envoy
 from services.gateway.link import AgentLink
 from services.gateway.requests import forward_requests
-from services.gateway.resources.denials import CLIENTS_DIRECTORY, INVERTED
+from services.gateway.resources.denials import CLIENTS_DIRECTORY, client_file
+from services.gateway.revocation import Revocations
 from services.gateway.state import State
 
 log = logging.getLogger(__name__)
@@ -39,6 +40,8 @@ STABLE_SECONDS: Final = 30.0
 RETRY_SECONDS: Final = 60.0
 """Interval at which rejected entries are tried again. A port may have been in use, for example."""
 WRITE_RETRY_SECONDS: Final = 1.0
+REVOKED_SECONDS: Final = 2.0
+"""Interval at which the replica checks whether the agent has aborted the revoked connections."""
 POLL_SECONDS: Final = 0.25
 QUIET_SECONDS: Final = 1.0
 """Time without traffic after which a replica without connections exits."""
@@ -79,6 +82,8 @@ class Supervisor:
             refused=served.refused,
             is_draining=self.is_draining,
             envoy_version=self.envoy.admin.version if self.envoy else "",
+            checks_listeners=True,
+            revoked=served.revoked,
         )
 
     def _find_obstacle(self) -> str:
@@ -153,7 +158,7 @@ class Supervisor:
         await envoy.admin.read_version()
         await configuration.adapt(delivery, envoy.admin.version)
         self._changed |= state.entries.keys() | configuration.keys
-        retry_at = time.monotonic() + RETRY_SECONDS
+        retry_at, revocations = time.monotonic() + RETRY_SECONDS, Revocations()
         while True:
             if retries := time.monotonic() >= retry_at:
                 retry_at = time.monotonic() + RETRY_SECONDS
@@ -162,14 +167,17 @@ class Supervisor:
                 await self._wakeup.wait(WRITE_RETRY_SECONDS)
                 continue
             changed, self._changed = self._changed, set()
+            revocations.note(state.entries, changed)
             await configuration.apply(delivery, state.entries, changed, retries=retries)
+            revoked = revocations.find_sockets(state.entries)
             first = islice(configuration.refused().items(), MAX_REFUSED)
             refused = {name: reason[:MAX_REASON_CHARACTERS] for name, reason in first}
             if sequence and not self._served.sequence:
                 log.info("Envoy %s is serving", envoy.admin.version)
-            self._served, self._failure = Status(number=number, sequence=sequence, refused=refused), ""
+            self._served, self._failure = Status(number=number, sequence=sequence, refused=refused, revoked=revoked), ""
             self.link.report()
-            await self._wakeup.wait(delivery.prune() or (RETRY_SECONDS if configuration.has_rejections else None))
+            seconds = delivery.prune() or (RETRY_SECONDS if configuration.has_rejections else None)
+            await self._wakeup.wait(REVOKED_SECONDS if revoked else seconds)
 
 
 class DenialFiles:
@@ -196,8 +204,7 @@ class DenialFiles:
         for name in groups:
             draft.unlink(missing_ok=True)
             if value := entries.get((EntryKind.DENIED, name)):
-                denied = msgspec.msgpack.decode(value, type=DeniedBackends)
-                draft.write_text(" ".join((INVERTED * denied.is_inverted, *denied.backends, "")))
+                draft.write_text(client_file(msgspec.msgpack.decode(value, type=DeniedBackends)))
                 draft.replace(self._groups / name)
             else:
                 (self._groups / name).unlink(missing_ok=True)

@@ -1,4 +1,4 @@
-"""Enforces the explicit egress denials of pods (:mod:`cilia.contracts.gateway_denials`).
+"""Enforces the egress policies of pods (:mod:`cilia.contracts.gateway_denials`).
 
 HTTP routes look their client up in files (:mod:`services.gateway.supervisor`), because each open
 stream would keep its own version of a list in Envoy's configuration. Only the routes with a
@@ -8,8 +8,9 @@ stream would keep its own version of a list in Envoy's configuration. Only the r
 from collections import Counter
 from collections.abc import Iterable, Mapping
 from functools import lru_cache
-from typing import Final
+from typing import Final, NamedTuple
 
+from cilia.contracts.gateway_denials import listener_name
 from cilia.contracts.gateway_routes import Upstream
 from cilia.envoy.gateway_link import DeniedBackends, backends_key
 from cilia.envoy.xds.messages import Message, extension
@@ -27,10 +28,17 @@ function envoy_on_request(request)
   local listed = file and file:read("*a")
   if file then file:close() end
   if not listed then return request:respond({{[":status"] = "503"}}, "Failed to read the client's policy\\n") end
-  for backend in request:metadata():get("backends"):gmatch("%S+") do
-    if (listed:find(" " .. backend .. " ", 1, true) ~= nil) ~= (listed:sub(1, 1) == "{INVERTED}") then
-      request:streamInfo():dynamicMetadata():set("cilia", "denied", "denied")  -- for the access log
-      return request:respond({{[":status"] = "403"}}, "Access denied\\n")
+  local route, start = request:metadata(), 1
+  while start < #listed do
+    local stop = listed:find("\\n", start, true)
+    local line = listed:sub(start, stop)
+    start = stop + 1
+    for backend in route:get("backends"):gmatch("%S+") do
+      local is_listed = line:find(" " .. backend .. " ", 1, true) ~= nil
+      if is_listed ~= (line:sub(1, 1) == "{INVERTED}") and not line:find(route:get("listener"), 1, true) then
+        request:streamInfo():dynamicMetadata():set("cilia", "denied", "denied")  -- for the access log
+        return request:respond({{[":status"] = "403"}}, "Access denied\\n")
+      end
     end
   end
 end
@@ -41,30 +49,53 @@ DENIAL_FILTER: Final = extension(
 _ENABLED: Final = {"@type": "type.googleapis.com/envoy.config.route.v3.FilterConfig", "config": {}}
 
 
+def client_file(group: DeniedBackends) -> str:
+    """Return the text that the filter reads: one line for each list, with the exempt listeners."""
+    lines = [(INVERTED * group.is_inverted, *group.backends)]
+    if group.named_ports:
+        lines.append((INVERTED * group.is_elsewhere_inverted, *group.named_ports, *group.elsewhere))
+    return "".join(f"{' '.join(each)} \n" for each in lines)
+
+
+class _Listed(NamedTuple):
+    """One list of a group's backends."""
+
+    backends: frozenset[str]
+    is_inverted: bool
+    exempt_ports: tuple[str, ...] = ()
+
+    def denies_any(self, backends: frozenset[str]) -> bool:
+        return not backends <= self.backends if self.is_inverted else not backends.isdisjoint(self.backends)
+
+
 class Denials:
     """The groups of denied clients."""
 
     def __init__(self) -> None:
-        self._groups: dict[str, tuple[frozenset[str], bool]] = {}
+        self._groups: dict[str, tuple[_Listed, ...]] = {}
         self._group_of: dict[str, str] = {}
         self._members: dict[str, set[str]] = {}
         self._inverted = 0
         self._denying = Counter[str]()
-        """The number of groups that are denied each backend, less the inverted groups."""
+        """The number of lists that deny each backend, less the inverted lists."""
 
     def put_groups(self, groups: Mapping[str, DeniedBackends | None]) -> None:
         """Add or remove groups."""
         for name, group in groups.items():
-            if old := self._groups.pop(name, None):
-                self._count(*old, -1)
+            for old in self._groups.pop(name, ()):
+                self._count(old, -1)
             if group:
-                self._groups[name] = frozenset(group.backends), group.is_inverted
-                self._count(*self._groups[name], 1)
+                self._groups[name] = (
+                    _Listed(frozenset(group.backends), group.is_inverted),
+                    _Listed(frozenset(group.elsewhere), group.is_elsewhere_inverted, group.named_ports),
+                )
+                for new in self._groups[name]:
+                    self._count(new, 1)
 
-    def _count(self, backends: Iterable[str], is_inverted: bool, step: int) -> None:
-        self._inverted += step * is_inverted
-        for backend in backends:
-            self._denying[backend] += -step if is_inverted else step
+    def _count(self, listed: _Listed, step: int) -> None:
+        self._inverted += step * listed.is_inverted
+        for backend in listed.backends:
+            self._denying[backend] += -step if listed.is_inverted else step
             if not self._denying[backend]:
                 del self._denying[backend]
 
@@ -84,24 +115,24 @@ class Denials:
         names = (backends_key(each)[1] for each in backends) if self._groups else ()
         return frozenset(each for each in names if self._denying[each] + self._inverted)
 
-    def denied_clients(self, backends: Iterable[Upstream]) -> list[str]:
-        """Return the addresses that are denied any of some backends."""
+    def denied_clients(self, backends: Iterable[Upstream], listener: str) -> list[str]:
+        """Return the addresses that are denied any of some backends through a listener's port."""
         if not (guarded := self.guarded(backends)):
             return []
         groups = (
             name
-            for name, (listed, is_inverted) in self._groups.items()
-            if (not guarded <= listed if is_inverted else not guarded.isdisjoint(listed))
+            for name, lists in self._groups.items()
+            if any(listener not in each.exempt_ports and each.denies_any(guarded) for each in lists)
         )
         return sorted(address for name in groups for address in self._members.get(name, ()))
 
 
 @lru_cache(maxsize=1024)
-def route_guard(guarded: frozenset[str]) -> bytes:
-    """Return bytes that, appended to an HTTP route, make it check its clients."""
-    name = DENIAL_FILTER["name"]
+def route_guard(guarded: frozenset[str], port: int = 0) -> bytes:
+    """Return bytes that, appended to an HTTP route on a port, make it check its clients."""
+    name, listener = DENIAL_FILTER["name"], f" {listener_name(port, is_udp=False)} "
     fields: Message = {
-        "metadata": {"filter_metadata": {name: {"backends": " ".join(sorted(guarded))}}},
+        "metadata": {"filter_metadata": {name: {"backends": " ".join(sorted(guarded)), "listener": listener}}},
         "typed_per_filter_config": {name: _ENABLED},
     }
     return encode_json("envoy.config.route.v3.Route", fields) if guarded else b""

@@ -6,6 +6,7 @@ from dataclasses import dataclass, field
 from functools import cached_property
 from typing import Final
 
+from cilia.contracts.gateway_denials import listener_name
 from cilia.contracts.gateway_routes import BackendProtocol, GatewayRoute, RouteBackend, RouteRule
 from cilia.contracts.gateways import PROBE_PORT, GatewayListener, GatewayOptions, ListenerProtocol
 from cilia.envoy.xds.messages import FROM_SUPERVISOR, Message, extension, typed
@@ -168,13 +169,13 @@ class _StreamListener(Listener):
         if self.spec.protocol is ListenerProtocol.UDP:
             route = winners[self.spec.hostname]
             endpoints = udp_endpoints(route.rules[0] if route else None, self._context.clusters)
-            proxy = udp_proxy(self.spec.port, denied_clients(route, self._context.denials))
+            proxy = udp_proxy(self.spec.port, denied_clients(route, self.spec, self._context.denials))
             return proxy, cluster_resources(port_name(self.spec.port, is_udp=True), BackendProtocol.UDP, endpoints)
         self._built = {each: self._built.get(each) or self._build_host(*each) for each in sorted(winners.items())}
         built = self._built.values()
         chains = [chain for chain, _, _ in built]
         for host, route in self._built:
-            if denied := denied_clients(route, self._context.denials):
+            if denied := denied_clients(route, self.spec, self._context.denials):
                 chains.append(denying_chain(denied, host if self.spec.protocol in TLS_PROTOCOLS else None))
         return b"".join(chains), {key: proxy for _, key, proxy in built}
 
@@ -306,10 +307,11 @@ def udp_endpoints(rule: RouteRule | None, clusters: Clusters) -> Iterator[Endpoi
             yield address, port, max(1, _TOTAL_WEIGHT * backend.weight * weight // divisor)
 
 
-def denied_clients(route: GatewayRoute | None, denials: Denials) -> list[str]:
+def denied_clients(route: GatewayRoute | None, listener: GatewayListener, denials: Denials) -> list[str]:
     """Return the addresses that are denied any backend of a route."""
     backends = _weighted(route.rules[0] if route else None)
-    return denials.denied_clients(each.upstream for each in backends if each.upstream)
+    port = listener_name(listener.port, is_udp=listener.protocol is ListenerProtocol.UDP)
+    return denials.denied_clients((each.upstream for each in backends if each.upstream), port)
 
 
 def _weighted(rule: RouteRule | None) -> list[RouteBackend]:

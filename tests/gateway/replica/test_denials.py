@@ -2,7 +2,7 @@
 
 import asyncio
 import socket
-from contextlib import closing
+from contextlib import AsyncExitStack, asynccontextmanager, closing, suppress
 
 import aiohttp
 import pytest
@@ -137,3 +137,58 @@ async def test_replica_takes_no_change_while_it_cannot_save_a_denial(replica, tm
     (tmp_path / "denials").unlink()
     await replica.apply({})
     assert [await status(A, "/other"), await status(B, "/other")] == [403, 200]
+
+
+async def test_backend_is_open_only_on_the_listeners_that_a_rule_names(replica):
+    tcp = replace(WEB, protocol=BackendProtocol.TCP)
+    replica.deny(
+        {
+            DeniedBackends((), False, ("80:tcp", "7000:tcp"), NO_WEB.backends): [A],
+            DeniedBackends((), False, ("81:tcp", "7001:tcp", "80:udp"), (), True): [B],
+            DeniedBackends(NO_WEB.backends, False, ("80:tcp", "7000:tcp"), (), True): [C],
+        }
+    )
+    parts = stream(ListenerProtocol.TCP, 7000, tcp) | stream(ListenerProtocol.TCP, 7001, tcp)
+    await replica.apply(parts | {"l81": listener(81), "r81": route("app", WEB, listeners=("l81",))})
+    found = [[await status(client, port=port) for port in (80, 81, 7000, 7001)] for client in (A, B, C)]
+    assert found == [[200, 403, 200, 0], [403, 200, 0, 200], [403, 403, 0, 0]]
+
+
+@asynccontextmanager
+async def websocket_of(client, port=80, path="/app"):
+    """Yield a function that tells whether a WebSocket still works."""
+
+    async def is_open():
+        with suppress(ConnectionError):
+            await websocket.send_str("still here")
+        return (await websocket.receive()).data == "still here"
+
+    url = f"ws://{'[::1]' if ':' in client else '127.0.0.1'}:{port}{path}"
+    connector = aiohttp.TCPConnector(local_addr=(client, 0))
+    async with aiohttp.ClientSession(connector=connector) as session, session.ws_connect(url) as websocket:
+        yield is_open
+
+
+async def test_open_streams_end_when_their_client_loses_the_backend(replica):
+    replica.set_backends(OTHER, 8002)
+    to_web, to_other = (replace(each, protocol=BackendProtocol.TCP) for each in (WEB, OTHER))
+    await replica.apply(stream(ListenerProtocol.TCP, 7000, to_web) | stream(ListenerProtocol.TCP, 7001, to_other))
+    async with AsyncExitStack() as stack:
+        ends = (A, 80), ("::1", 80), (A, 7000), (A, 7001), (B, 80), (B, 7000)
+        streams = [await stack.enter_async_context(websocket_of(*each)) for each in ends]
+        replica.deny({NO_WEB: [A, "::1"]})
+        await replica.apply({})
+        assert [await is_open() for is_open in streams] == [False, False, False, True, True, True]
+
+
+async def test_open_stream_survives_the_denial_of_a_new_or_unused_backend(replica):
+    new = Upstream("shop/new", 80)
+    replica.set_backends(OTHER, 8002)
+    await replica.apply({"other": route("other", OTHER)})
+    async with websocket_of(A) as is_open:
+        replica.deny({DeniedBackends(("shop/other:80:tcp",)): [A]})
+        await replica.apply({})
+        replica.set_backends(new, 8001)
+        replica.deny({ONLY_WEB: [A]})
+        await replica.apply({"new": route("new", new)})
+        assert [await is_open(), await status(A, "/other"), await status(A, "/new")] == [True, 403, 403]

@@ -8,6 +8,7 @@ from hashlib import blake2s
 from typing import Final
 
 from msgspec.msgpack import encode
+from msgspec.structs import astuple
 
 from cilia.bus import Bus
 from cilia.contracts.gateway_denials import POLICY_GATEWAY_DENIALS, DenialGroup, FetchDenials
@@ -45,7 +46,7 @@ class DeniedClients:
         old, old_groups = self.group_of, self._groups
         self.group_of, self._groups = {}, {}
         for group in groups:
-            value = encode(DeniedBackends(group.backends, group.is_inverted))
+            value = encode(DeniedBackends(*astuple(group)[1:]))
             self._groups[name := blake2s(value, digest_size=12).hexdigest()] = value
             self.group_of.update(dict.fromkeys(group.identities, name))
         for name in old_groups.keys() ^ self._groups.keys():

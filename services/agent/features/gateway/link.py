@@ -1,13 +1,16 @@
 """The agent's connection to one replica.
 
-A replica faces the internet, so the agent does not trust it. It can ask for nothing, its messages
-are limited in size and rate, and one that stops reading delays no other.
+A replica faces the internet, so the agent does not trust it. It can only ask to have its own
+connections aborted, its messages are limited in size and rate, and one that stops reading delays
+no other.
 """
 
 import asyncio
+import errno
 import socket
 import time
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Container, Iterable, Iterator
+from contextlib import contextmanager
 from itertools import islice
 from typing import Final
 
@@ -17,6 +20,7 @@ from cilia.envoy.gateway_link import EntryKey, Requests, Status, Update, encode_
 from cilia.runtime.concurrency.backoff import Backoff
 from cilia.runtime.concurrency.notify import Signal, Wakeup
 from cilia.runtime.net.netns import NoNetworkNamespace, inside, own_netns_cookie
+from services.agent.base.datapath.netlink.sock_diag import SockDiag
 from services.agent.core.endpoint.store import Pod
 from services.agent.features.gateway.feed import Feed
 
@@ -37,6 +41,9 @@ class ReplicaLink:
     def __init__(self, pod: Pod, feed: Feed, *, on_requests: Callable[[Requests], None]) -> None:
         self.pod = pod
         self.status = _UNLINKED
+        self.problem = ""
+        """Why connections stay open whose clients have lost a backend."""
+        self._aborted: frozenset[int] = frozenset()
         self.changed, self.readiness_changed = Signal[[]](), Signal[[]]()
         self._feed, self._on_requests = feed, on_requests
         self._unsent: set[EntryKey] | None = None  # None means all
@@ -156,6 +163,7 @@ class ReplicaLink:
         while True:
             message, size = await read_frame(reader, gateway_link.MAX_REPORT_BYTES)
             if isinstance(message, Status):
+                await self._abort(frozenset(message.revoked))
                 was_ready = self.is_ready
                 self._set_status(message)
                 if was_ready and not self.is_ready:
@@ -163,6 +171,20 @@ class ReplicaLink:
             elif isinstance(message, Requests):
                 self._on_requests(message)
             await asyncio.sleep(FRAME_SECONDS + size / BYTES_PER_SECOND)
+
+    async def _abort(self, inodes: frozenset[int]) -> None:
+        """Abort sockets of the replica, which lacks the privilege, before its status counts."""
+        if not inodes:
+            self.problem = ""
+        elif not inodes <= self._aborted:
+            began = time.monotonic()
+            try:
+                await asyncio.to_thread(_abort_sockets, self.pod, inodes)
+            except OSError as error:
+                hint = "; the kernel needs CONFIG_INET_DIAG_DESTROY" if error.errno == errno.EOPNOTSUPP else ""
+                self.problem = f"failed to close connections that egress policy denies: {error}{hint}"
+            await asyncio.sleep(time.monotonic() - began)  # limits the cost of a faulty replica
+        self._aborted = inodes
 
     def _set_status(self, status: Status) -> None:
         if status != self.status:
@@ -174,10 +196,21 @@ class ReplicaLink:
                 self.readiness_changed.emit()
 
 
-def _connect(pod: Pod) -> socket.socket:
+@contextmanager
+def _inside(pod: Pod) -> Iterator[None]:
     with inside(pod.netns):
         if pod.netns_cookie not in (0, own_netns_cookie()):  # another pod must not get the keys
             raise NoNetworkNamespace(pod.netns, "the path now refers to a different network namespace")
+        yield
+
+
+def _abort_sockets(pod: Pod, inodes: Container[int]) -> None:
+    with _inside(pod), SockDiag() as sockets:
+        sockets.destroy([*sockets.with_inodes(inodes)])
+
+
+def _connect(pod: Pod) -> socket.socket:
+    with _inside(pod):
         opened = socket.socket(socket.AF_UNIX, socket.SOCK_STREAM | socket.SOCK_NONBLOCK)
     try:
         opened.connect(gateway_link.SOCKET)

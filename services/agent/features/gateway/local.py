@@ -103,11 +103,18 @@ class LocalGateway:
             subject = f"replica {replica.pod} of gateway {self._name}"
             if link.is_late and not replica.is_draining:
                 yield f"{subject} {'is out of date' if replica.sequence else 'is not serving'}: {replica.obstacle}"
+            if link.problem:
+                yield f"{subject}: {link.problem}"
             for name, reason in islice(replica.refused.items(), 1):
                 yield f"{subject} does not serve {name or 'its options'}: {reason}"
         yield from (f"gateway {self._name}: {problem}" for problem in self._secrets.problems()[:1])
         if self._denials.problem:
             yield f"gateway {self._name} may lack changes of policy: {self._denials.problem}"
+
+    @property
+    def checks_listeners(self) -> bool:
+        """Whether all serving replicas can deny a backend on only some listeners."""
+        return all(each.status.checks_listeners or each.is_down for each in self.links.values())
 
     async def await_sequence(self, request: AwaitGateway) -> GatewayReplicas:
         """Wait until the replicas serve a sequence, and the backends that the agent has now."""

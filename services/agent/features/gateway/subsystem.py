@@ -82,7 +82,8 @@ class GatewaySubsystem(Subsystem):
 
     async def _await_denials(self, request: AwaitDenials) -> DenialsEnforced:
         obstacles = await asyncio.gather(*(each.await_denials(request) for each in self._gateways.values()))
-        return DenialsEnforced(next(filter(None, obstacles), ""))
+        checks_listeners = all(each.checks_listeners for each in self._gateways.values())
+        return DenialsEnforced(next(filter(None, obstacles), ""), checks_listeners)
 
     async def _await_gateway(self, request: AwaitGateway) -> GatewayReplicas:
         gateway = self._gateways.get(request.gateway)

@@ -4,7 +4,7 @@ import errno
 import os
 import struct
 import sys
-from collections.abc import Collection, Iterable, Iterator
+from collections.abc import Collection, Container, Iterable, Iterator
 from itertools import product
 from socket import AF_INET, AF_INET6, IPPROTO_TCP, IPPROTO_UDP
 from typing import Final, NamedTuple
@@ -23,6 +23,7 @@ OPEN_STATES: Final = sum(1 << state for state in (1, 2, 4, 5, 8, 9, 11))
 """States ESTABLISHED, SYN_SENT, FIN_WAIT1 and 2, CLOSE_WAIT, LAST_ACK and CLOSING."""
 REQUEST: Final = struct.Struct("=BB2xI48s")
 RESPONSE: Final = struct.Struct("=4x48s20x")
+INODE: Final = struct.Struct("=68xI")
 PEER: Final = struct.Struct("=24x16s")
 ENDS: Final = struct.Struct("!4xHH16s16s")
 INFO: Final = 2
@@ -74,6 +75,16 @@ class SockDiag(RtNetlink):
                 for kind in (STORAGES, STORAGE, STORAGE_VALUE):
                     stored = attributes(stored).get(kind, b"")
                 yield ConnectedSocket(high << 32 | low, stored, REQUEST.pack(family, protocol, OPEN_STATES, socket_id))
+
+    def with_inodes(self, inodes: Container[int]) -> Iterator[ConnectedSocket]:
+        """Yield the connected TCP sockets that have one of some inode numbers."""
+        for family in (AF_INET, AF_INET6):
+            for response in self.dump(SOCK_DIAG_BY_FAMILY, REQUEST.pack(family, IPPROTO_TCP, OPEN_STATES, b"")):
+                if INODE.unpack_from(response)[0] in inodes:
+                    (socket_id,) = RESPONSE.unpack_from(response)
+                    low, high = COOKIE.unpack(socket_id)
+                    name = REQUEST.pack(family, IPPROTO_TCP, OPEN_STATES, socket_id)
+                    yield ConnectedSocket(high << 32 | low, b"", name)
 
     def peers(self) -> Iterator[bytes]:
         """Yield the 16-byte peer addresses of all connected TCP and UDP sockets."""
