@@ -4,6 +4,10 @@
 set -eu
 room=$1 cache=$2
 
+# The containers use this machine's mirror, so apt judges the age of its indexes as this machine does.
+mkdir -p "$room/etc/apt/apt.conf.d"
+apt-config dump Acquire::Check-Valid-Until >"$room/etc/apt/apt.conf.d/mirror"
+
 for suite in bookworm trixie; do
 	debian=$cache/$suite.tar
 	if [ ! -e "$debian" ]; then
@@ -15,7 +19,10 @@ for suite in bookworm trixie; do
 			"$suite" "$debian.new" http://deb.debian.org/debian
 		mv "$debian.new" "$debian"
 	fi
-	docker import --change "ENV NODE_EXTRA_CA_CERTS=/etc/pip-authorities.pem" "$debian" "debian:$suite-slim"
+	cp "$debian" "$room/debian.tar"
+	tar -rf "$room/debian.tar" -C "$room" ./etc/apt/apt.conf.d/mirror
+	docker import --change "ENV NODE_EXTRA_CA_CERTS=/etc/pip-authorities.pem" "$room/debian.tar" "debian:$suite-slim"
+	rm "$room/debian.tar"
 done
 
 # What a build fetches must be within a container's reach.
