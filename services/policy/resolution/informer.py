@@ -167,7 +167,7 @@ class PolicyInformer(BaseInformer):
     def verdict_keys(self) -> tuple[str, ...]:
         """Return the keys that a verdict can name: those of policies and of Docker networks."""
         deleted = {key for each in self.hosts.stored.versions.values() for key in each.policies} - self.stored.keys()
-        return *self.stored, *deleted, *self.resolver.current().networks.keys
+        return *self.stored, *deleted, *self.resolver.current().networks.keys, *self.backends.verdict_keys
 
     async def explain(self, request: ExplainFlow) -> Explained:
         """Handle ``policy.explain``.

@@ -402,7 +402,7 @@ class EngineResolver:
                     yield engine.IdentityRemoved(identity)
                 case IdentityEvent(identity, labels) if labels is not None:
                     yield engine.IdentityPut(identity, labels)
-                case engine.ServiceChanged() | engine.NetworksChanged():
+                case engine.ServiceChanged() | engine.NetworksChanged() | engine.PolicyPut():
                     yield event
                 case AddressEvent(prefix, stored):
                     self._addresses.pop(prefix, None)
