@@ -54,6 +54,11 @@ WITHDRAWAL_SECONDS: Final = 2.0
 """How long a deletion waits for the identity component before it continues in the background."""
 
 
+def _with_identity(pod: Pod, published: Published) -> Pod:
+    identity, ignored = published.endpoint.identity, published.ignored_labels
+    return replace(pod, identity=identity, ignored_labels=ignored, identity_labels=published.identity_labels)
+
+
 class EndpointLifecycle:
     """Calls that create, relabel, audit and delete endpoints, and their steps."""
 
@@ -283,7 +288,7 @@ class EndpointLifecycle:
 
         Like a new pod, it has no traffic until its policy is enforced and it is confirmed.
         """
-        parts, renumbered = self._parts, replace(pod, identity=published.endpoint.identity)
+        parts, renumbered = self._parts, _with_identity(pod, published)
         log.warning("endpoint %s waits for a new identity, because etcd uses %d otherwise", pod.full_name, pod.identity)
         parts.holds.begin(renumbered, published.revision)
         self.save_record(renumbered)
@@ -484,7 +489,7 @@ class EndpointLifecycle:
             raise linked
         if isinstance(published, BaseException):
             raise published
-        pod = replace(linked, identity=published.endpoint.identity, ignored_labels=published.ignored_labels)
+        pod = _with_identity(linked, published)
         parts.holds.begin(pod, published.revision)
         self.save_record(pod)
         self.add_to_maps(pod)
@@ -509,7 +514,7 @@ class EndpointLifecycle:
 
         On failure or cancellation, the pod keeps its previous state and its row is republished.
         """
-        pod = replace(pod, identity=published.endpoint.identity, ignored_labels=published.ignored_labels)
+        pod = _with_identity(pod, published)
         self.save_record(pod)
         if pod.identity != known.identity:
             self._parts.policy.ensure(pod.identity)

@@ -79,7 +79,7 @@ class EndpointPublisher:
             Refused, Unavailable: The identity component rejected the row or did not respond.
         """
         row = row_of(self._node, pod, with_names=self._with_names)
-        request = PublishEndpoint(row, pod.labels, incarnation)
+        request = PublishEndpoint(row, pod.labels, incarnation, pod.identity_labels)
         backoff = Backoff(FIRST_BACKOFF_SECONDS, MAX_BACKOFF_SECONDS)
         for attempt in range(1, ATTEMPTS):
             try:

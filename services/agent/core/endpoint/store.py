@@ -71,6 +71,8 @@ class Pod(Struct, frozen=True, kw_only=True):
     """The pod is a gateway's replica that must get no new connections."""
     ignored_labels: tuple[str, ...] = ()
     """Those of ``labels`` that are not part of the identity."""
+    identity_labels: tuple[str, ...] = ()
+    """The labels of the identity, which a rebuilt etcd needs before it has the policies."""
     is_router: bool = False
     """The pod may send with addresses from outside the cluster."""
     probe_ports: tuple[int, ...] | None = None
