@@ -34,6 +34,7 @@ from cilia.model.policy.engine.names import NameLists
 from cilia.model.policy.engine.options import Mode, Options
 from cilia.model.policy.engine.peer_table import PeerTable
 from cilia.model.policy.engine.probes import with_probe_ports
+from cilia.model.policy.engine.remote_gateways import without_remote_gateways
 from cilia.model.policy.engine.rules import LabelView, Policy, Prefix, PrefixGroup, Selector, Spec
 from cilia.model.policy.engine.secret_scope import without_foreign_secrets
 from cilia.model.policy.engine.selectors import Peer, Selection
@@ -356,6 +357,8 @@ class Engine:
                 if networks:
                     self._cluster_networks[key] = networks
             case ModeSet(mode, audit, peer_clusters):
+                if peer_clusters is not self.home.peers:
+                    self._stale_policies.update(self._specs)
                 self._peers.set_local_scope(self._peers.home._replace(peers=peer_clusters))
                 self._mode, self._audit = mode, audit
             case _:
@@ -388,6 +391,7 @@ class Engine:
         self._put_group(policy.key, policy.group)
         self.services.set_references(policy.key, frozenset() if policy.shadow else policy.services)
         policy = with_fallbacks(with_peers(policy, self.services), self._unreadable_groups)
+        policy = without_remote_gateways(policy, self.home.peers)
         self._changed_specs ^= self._specs.put(with_family_peers(policy, self.cluster_networks))
         if policy.has_layer7 and not policy.shadow:
             self.layer7_policies.add(policy.key)

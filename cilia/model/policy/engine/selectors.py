@@ -6,6 +6,7 @@ from functools import lru_cache
 from itertools import starmap
 from typing import Final, NamedTuple
 
+from cilia.contracts.gateway_labels import GATEWAY_KEY
 from cilia.contracts.identities import Reserved, is_any_pod
 from cilia.contracts.ids import Identity
 from cilia.contracts.labels import CLUSTER, NAMED_PORT, NAMESPACE, Labels
@@ -19,7 +20,7 @@ from cilia.model.policy.engine.clusters import (
     remote_labels,
     tests_cluster,
 )
-from cilia.model.policy.engine.gateways import visible_labels
+from cilia.model.policy.engine.gateways import REMOTE_GATEWAY_KEY, visible_labels
 from cilia.model.policy.engine.pod_addresses import PodAddresses, are_listed
 from cilia.model.policy.engine.rules import (
     ANY_SOURCE,
@@ -127,6 +128,8 @@ def make_peer(
     if not cluster:
         underlay = _underlay_peer(identity, labels, named) if (RESERVED, "remote-node") in view else None
         return Peer(identity, view, prefixes, ports, is_unknown=identity == ANY_POD, underlay=underlay)
+    if ("k8s", GATEWAY_KEY) in view:
+        view[REMOTE_GATEWAY_KEY] = ""
     return Peer(identity, view, (), ports, cluster, home.peers is Clusters.LOCAL, is_unknown=len(labels) == 1)
 
 
