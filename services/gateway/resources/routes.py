@@ -76,7 +76,7 @@ def route_entries(
                     cluster = {"cluster": clusters.name(share.upstream, bool(rule.retry))}
                     more = retry + (_GRPC_WEB if share.upstream.protocol is BackendProtocol.HTTP2 else b"")
                     copies = (each.upstream for each in share.filters.mirrors if each.per_million)
-                    more += route_guard(denials.guarded((share.upstream, *copies)))
+                    more += route_guard(denials.guarded((share.upstream, *copies)), listener.port)
                     routes.append(
                         encode(_ROUTE, **fields, route=cluster | _forward(rule, match, share, clusters)) + more
                     )
