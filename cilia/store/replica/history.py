@@ -31,6 +31,8 @@ log = logging.getLogger(__name__)
 
 MAX_REVISIONS: Final = 500
 PRUNE_SECONDS: Final = 60.0
+GAP_SUFFIX: Final = "-gap"
+"""Ends the key of an entry that sums up lost changes."""
 
 
 class _Entry(PolicyRevision, frozen=True):
@@ -100,10 +102,16 @@ def is_portable(key: str) -> bool:
     return key.rpartition("@")[2].isdecimal()
 
 
-def _with_own_number(record: Record) -> Record:
+def entry_number(key: str) -> int:
+    """Return the revision in the key of a portable entry."""
+    return int(key.rpartition("@")[2])
+
+
+def with_own_number(record: Record) -> Record:
+    """Return an entry with its original revision and value, also if it is portable."""
     if not is_portable(record.key):
         return record
-    return Record(record.key, record.value[1:], record.create_revision, int(record.key.rpartition("@")[2]))
+    return Record(record.key, record.value[1:], record.create_revision, entry_number(record.key))
 
 
 @dataclass(frozen=True, slots=True)
@@ -126,9 +134,7 @@ class History:
     async def _newest_first(self, *, keys_only: bool = False) -> list[Record]:
         """Return the entries without decoding them, because a decoded entry can take megabytes."""
         records, _ = await self.etcd.range(self.prefix, keys_only=keys_only)
-        return sorted(
-            map(_with_own_number, records), key=lambda record: (record.mod_revision, record.key), reverse=True
-        )
+        return sorted(map(with_own_number, records), key=lambda record: (record.mod_revision, record.key), reverse=True)
 
     async def since(self, revision: Revision) -> list[HistoryRow]:
         """Return the entries after ``revision``, newest first, to reconstruct the state at it.
@@ -139,8 +145,8 @@ class History:
         """
         records = await self._newest_first()
         oldest = records[-1].mod_revision if records else 0
-        following = min((each.mod_revision for each in records if each.mod_revision >= revision), default=revision)
-        is_lost = history_of(following) != history_of(revision)  # it is later than the copy of a lost etcd
+        following = next((each for each in reversed(records) if each.mod_revision >= revision), None)
+        is_lost = following is not None and _hides(following, revision)
         if not oldest or is_lost or revision < oldest - 1:  # an entry also has the previous objects
             raise HistoryTooShort(self._object_type, revision, oldest)
         return [_read_row(record) for record in records if record.mod_revision > revision]
@@ -180,6 +186,12 @@ class History:
                 log.warning(
                     "failed to delete old revisions from the history of %s, will retry: %s", self._object_type, error
                 )
+
+
+def _hides(following: Record, revision: int) -> bool:
+    """Return True if a revision is among those before an entry that were lost with an etcd."""
+    is_gap = following.key.rpartition("@")[0].endswith(GAP_SUFFIX) and following.mod_revision != revision
+    return is_gap or history_of(following.mod_revision) != history_of(revision)
 
 
 def _read_row(record: Record) -> HistoryRow:

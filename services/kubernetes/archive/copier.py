@@ -17,7 +17,15 @@ from cilia.contracts.saved_state import earlier_flows
 from cilia.contracts.tables import PolicyObject
 from cilia.runtime.errors import Unavailable
 from cilia.store.kvstore import Changes, Etcd, Record, Reset, replicate
-from cilia.store.replica.history import encode_change, is_portable, portable_entry, show_row
+from cilia.store.replica.history import (
+    GAP_SUFFIX,
+    encode_change,
+    entry_number,
+    is_portable,
+    portable_entry,
+    show_row,
+    with_own_number,
+)
 from cilia.store.replica.marks import Marks, Step
 from services.kubernetes.archive.volume import Origin, Volume
 
@@ -64,7 +72,7 @@ class Copier:
             if isinstance(step, Reset):
                 documents = await read_documents(self.etcd, self.keys, step.revision)
             else:
-                added = (each.record for each in step.events if not each.removed)
+                added = (each.record for each in step.events if not each.removed and not is_portable(each.key))
                 documents = {each.key: each.after for each in users_steps(added)}
         records = ((e.key, None if e.removed else e.record.value, base + e.revision % REVISIONS) for e in step.events)
         self.volume.update(origin, records, documents.items(), replaces_all=isinstance(step, Reset))
@@ -83,16 +91,18 @@ class Copier:
         return any(not is_portable(each.key) and each.key < self._gap_key(copied) for each in records)
 
     def _gap_key(self, copied: Origin) -> str:
-        return f"{self.prefix}{copied.checked_ns:020}-gap"
+        return f"{self.prefix}{copied.checked_ns:020}{GAP_SUFFIX}"
 
     async def _write_history(self, copied: Origin, history: int) -> None:
         """Write the newest entries first, so that a partly written history has no hole."""
         entries = [portable_entry(*each) for each in self.volume.records()]
-        is_policies = self.prefix == self.keys.policy_revisions
-        if is_policies and (steps := await find_missing_steps(self.etcd, self.keys, self.volume.documents())):
-            gap = PolicyRevision("cilia", copied.checked_ns, "gap", steps, GAP_MESSAGE)
-            entries.append(portable_entry(self._gap_key(copied), encode_change(gap), history * REVISIONS + 1))
-        await self.etcd.put_many(sorted(entries, key=lambda each: -int(each[0].rpartition("@")[2])))
+        if self.prefix == self.keys.policy_revisions:
+            newest = max((entry_number(key) for key, _ in entries), default=0)
+            steps, number = await find_gap(self.etcd, self.keys, self.volume.documents(), newest, history)
+            if steps:
+                gap = PolicyRevision("cilia", copied.checked_ns, "gap", steps, GAP_MESSAGE)
+                entries.append(portable_entry(self._gap_key(copied), encode_change(gap), number))
+        await self.etcd.put_many(sorted(entries, key=lambda each: -entry_number(each[0])))
         log.info("wrote %d entries back to %s", len(entries), self.prefix)
 
     async def _write_flows(self, copied: Origin) -> None:
@@ -127,16 +137,26 @@ async def read_documents(etcd: Etcd, keys: Keys, revision: int) -> dict[str, str
 
 
 def users_steps(entries: Iterable[Record]) -> Iterator[PolicyStep]:
-    """Yield the changes that users have made in this etcd."""
+    """Yield the changes that users have made."""
     for entry in entries:
-        if not is_portable(entry.key) and not is_imported((change := show_row(entry).change).author):
+        if not is_imported((change := show_row(entry).change).author):
             yield from change.steps
 
 
-async def find_missing_steps(etcd: Etcd, keys: Keys, copied: Mapping[str, str]) -> tuple[PolicyStep, ...]:
-    """Return the changes from the ``copied`` policies to those before etcd's own first entry."""
-    entries, revision = await etcd.range(keys.policy_revisions)
-    first = await read_documents(etcd, keys, revision)
-    first |= {step.key: step.before for step in users_steps(sorted(entries, key=lambda each: -each.mod_revision))}
+async def find_gap(
+    etcd: Etcd, keys: Keys, copied: Mapping[str, str], newest: int, history: int
+) -> tuple[tuple[PolicyStep, ...], int]:
+    """Return the changes that lie between a copy and etcd's later entries, and their number.
+
+    The later entries are etcd's own, and those of the saved state that the copy has missed.
+
+    Args:
+        copied: The policies as of the copy's ``newest`` entry.
+    """
+    records, revision = await etcd.range(keys.policy_revisions)
+    later = [with_own_number(each) for each in records if not is_portable(each.key) or entry_number(each.key) > newest]
+    later.sort(key=lambda each: (is_portable(each.key), -each.mod_revision))
+    first = await read_documents(etcd, keys, revision) | {step.key: step.before for step in users_steps(later)}
     steps = (PolicyStep(key, copied.get(key, ""), first.get(key, "")) for key in sorted({*copied, *first}))
-    return tuple(step for step in steps if step.before != step.after)
+    number = min((each.mod_revision - 1 for each in later if is_portable(each.key)), default=history * REVISIONS + 1)
+    return tuple(step for step in steps if step.before != step.after), number

@@ -64,11 +64,11 @@ class SavedKeys:
             *(keys.loadbalancer + "head", keys.loadbalancer + "precedence", keys.loadbalancer + "announced"),
             *(access_keys(keys), keys.loadbalancer + "gateway-settings", keys.loadbalancer + "egress-reports/"),
         )
-        too_large = (keys.policy_revisions, keys.service_revisions, keys.flows)
+        renamed = (keys.policy_revisions, keys.service_revisions, keys.flows)  # recent.py saves them under other keys
         self.rules = {
             **dict.fromkeys(requested, Saving.AT_ONCE),
             **dict.fromkeys(reserved, Saving.BATCHED),
-            **dict.fromkeys((*derived, *too_large), Saving.NEVER),
+            **dict.fromkeys((*derived, *renamed), Saving.NEVER),
         }
         self._requested, self._reserved, self.prefixes = requested, reserved, (*requested, *reserved)
 
@@ -83,7 +83,7 @@ class SavedKeys:
         return Saving.AT_ONCE
 
     def select(self, records: Iterable[tuple[str, bytes]]) -> dict[str, bytes]:
-        """Return the records with which a rebuilt etcd begins."""
+        """Return the records that a rebuilt etcd gets back under the same keys."""
         return {key: value for key, value in records if self.saving_of(key, value) is not Saving.NEVER}
 
 

@@ -148,8 +148,7 @@ class SecretCopy:
         data = msgspec.msgpack.encode(self._base)
         parts = [data[at : at + PART_BYTES] for at in range(0, len(data), PART_BYTES)]
         if len(parts) > MAX_PARTS:
-            limit = f"its Secrets hold {MAX_PARTS * PART_BYTES:,}; apply large objects with kubectl instead"
-            raise Unavailable("the saved state", f"it has {len(data):,} bytes, but {limit}")
+            raise StateTooLarge(len(data))
         head = _Head(reached, [], "a" if self._head.bank == "b" else "b", [*map(_digest, parts)])
         for name, part in zip(head.parts, parts, strict=True):
             await self._put_part(name, part)
@@ -197,6 +196,14 @@ def _read_head(items: Mapping[str, bytes]) -> _Head:
 
 class CopyDamaged(Failure):
     """The Secrets do not contain a complete copy that this release can read."""
+
+
+class StateTooLarge(Unavailable):
+    """The records do not fit into the Secrets."""
+
+    def __init__(self, size_bytes: int) -> None:
+        limit = f"its Secrets hold {MAX_PARTS * PART_BYTES:,}; apply large objects with kubectl instead"
+        super().__init__("the saved state", f"it has {size_bytes:,} bytes, but {limit}")
 
 
 class EtcdEmptied(KvstoreError):

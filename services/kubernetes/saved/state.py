@@ -2,8 +2,10 @@
 
 import asyncio
 import logging
+import time
 from collections.abc import Iterable, Iterator
 from contextlib import aclosing, suppress
+from itertools import chain
 from typing import Final
 
 import msgspec
@@ -32,7 +34,8 @@ from services.kubernetes.api.client import Client
 from services.kubernetes.api.errors import Conflict, LeadershipLost
 from services.kubernetes.saved.choice import SavedKeys, Saving
 from services.kubernetes.saved.pages import Entry, batches, pack
-from services.kubernetes.saved.secrets import CopyDamaged, EtcdEmptied, SecretCopy
+from services.kubernetes.saved.recent import Differences, RecentFlows, RecentHistory
+from services.kubernetes.saved.secrets import CopyDamaged, EtcdEmptied, SecretCopy, StateTooLarge
 
 __all__ = ["EtcdEmptied", "SavedState"]
 
@@ -42,6 +45,10 @@ BYTES_PER_SECOND: Final = 50_000
 """Rate at which batched changes may rewrite the head Secret."""
 VERIFY_SECONDS: Final = 600.0
 """Interval of the check that the Secrets are intact."""
+FLOWS_SECONDS: Final = 600.0
+"""Interval at which the recorded flows are saved. Their counters change all the time."""
+RECENT_BYTES: Final = (12_000_000, 3_000_000, 0)
+"""Space for the history and the recorded flows. The next one applies if the rest needs more."""
 MARK_WRITER: Final = "manager"
 
 
@@ -54,6 +61,7 @@ class SavedState:
 
     def __init__(self, client: Client, *, namespace: str, cluster: str) -> None:
         self._client, self._namespace, self._cluster, self._keys = client, namespace, cluster, Keys(cluster)
+        self._recent_bytes = [*RECENT_BYTES]
 
     async def save_changes(self, etcd: Etcd, epoch: str) -> None:
         """Replace the saved state with etcd's, and keep it current until cancelled.
@@ -69,13 +77,23 @@ class SavedState:
             elif await etcd.get(key) is None:
                 raise EtcdEmptied
             await copy.claim(epoch)
-            await Saver(etcd, copy, self._cluster).run()
+            await self._save_what_fits(etcd, copy)
         except (Conflict, LeadershipLost):  # another manager saves, or the next attempt does
             raise
         except (KvstoreError, Unavailable) as error:
             with suppress(KvstoreError, Unavailable):
                 await etcd.put(problem_key(self._keys), str(error).encode())
             raise
+
+    async def _save_what_fits(self, etcd: Etcd, copy: SecretCopy) -> None:
+        while True:
+            try:
+                await Saver(etcd, copy, self._cluster, self._recent_bytes[0]).run()
+            except StateTooLarge:  # nothing was written, and the next saver begins with a snapshot
+                if len(self._recent_bytes) == 1:
+                    raise
+                del self._recent_bytes[0]
+                log.warning("the saved state is full, so history and flows get %d bytes", self._recent_bytes[0])
 
     async def write_back(self, etcd: Etcd, epoch: str) -> bool:
         """Fill a new etcd. Once that has succeeded, further calls write nothing to it.
@@ -101,7 +119,7 @@ class SavedState:
 class Saver:
     """Keeps a claimed copy current. One loop collects whole revisions, and another saves them."""
 
-    def __init__(self, etcd: Etcd, copy: SecretCopy, cluster: str) -> None:
+    def __init__(self, etcd: Etcd, copy: SecretCopy, cluster: str, recent_bytes: int) -> None:
         self._etcd, self._copy, self._keys, self._choice = etcd, copy, Keys(cluster), SavedKeys(cluster)
         self._requests = tuple(request_key(self._keys, each) for each in ELECTED)
         self._hashes: dict[int, int] = {}
@@ -110,6 +128,13 @@ class Saver:
         self._pending: dict[str, bytes | None] = {}
         self._marks, self._revision = Marks(self._keys), 0
         self._changed, self._urgent = Wakeup(), Wakeup()
+        self._history_bytes = {
+            self._keys.policy_revisions: recent_bytes // 2,
+            self._keys.service_revisions: recent_bytes // 6,
+        }
+        self._flow_bytes = recent_bytes // 3
+        self._histories: dict[str, RecentHistory] = {}
+        self._flows, self._flows_due = RecentFlows(self._keys, 0), 0.0
 
     async def run(self) -> None:
         """Run until cancelled, or until etcd or the API server fails."""
@@ -121,24 +146,52 @@ class Saver:
             raise errors.exceptions[0] from None
 
     async def _follow(self) -> None:
-        prefixes = (*self._choice.prefixes, *self._requests, self._keys.histories, reached_key(self._keys))
+        while True:
+            await self._follow_one_history()
+
+    async def _follow_one_history(self) -> None:
+        """Collect changes until a recovery begins a new history, which renumbers the entries."""
+        marks = (*self._requests, self._keys.histories, reached_key(self._keys))
+        prefixes, history = (*self._choice.prefixes, *self._history_bytes, *marks), 0
         async with aclosing(replicate(self._etcd, "cilia/", prefixes)) as steps:
             async for step in steps:
-                is_urgent = await self._reset(step) if isinstance(step, Reset) else self._collect(step)
+                if isinstance(step, Reset):
+                    is_urgent, history = await self._reset(step), self._marks.history
+                else:
+                    is_urgent = self._collect(step)
                 self._revision = step.revision
                 if is_urgent:
                     self._urgent.set()
                 if is_urgent or self._pending:
                     self._changed.set()
                 del step  # a snapshot is large
+                if self._marks.history != history:
+                    return
+                if time.monotonic() >= self._flows_due and (flows := await self._read_flows()):
+                    self._pending |= flows
+                    self._changed.set()
 
     async def _reset(self, step: Reset) -> bool:
         if not any(step.below(reached_key(self._keys))):
             raise EtcdEmptied
         self._hashes.clear()
-        self._snapshot = await asyncio.to_thread(pack, self._differences(step.events))
-        self._pending, self._marks = {}, Marks(self._keys, step.below(self._keys.histories))
+        marks = Marks(self._keys, step.below(self._keys.histories))
+        self._histories = {prefix: RecentHistory(marks.history, size) for prefix, size in self._history_bytes.items()}
+        self._flows = RecentFlows(self._keys, self._flow_bytes)
+        recent = chain((await self._read_flows()).items(), self._history_differences(step))
+        entries = chain(self._differences(step.events), (each for each in recent if each[1] is not None))
+        self._snapshot = await asyncio.to_thread(pack, entries)
+        self._pending, self._marks = {}, marks
         return True
+
+    async def _read_flows(self) -> Differences:
+        self._flows_due = time.monotonic() + FLOWS_SECONDS
+        records = [each async for page, _ in self._etcd.pages(self._keys.flows) for each in page]
+        return self._flows.replace(records, time.time_ns())
+
+    def _history_differences(self, step: Reset | Changes) -> Iterator[Entry]:
+        for prefix, history in self._histories.items():
+            yield from history.apply(step.events_below(prefix)).items()
 
     def _collect(self, step: Changes) -> bool:
         """Note the changes of a step. Return True if they must be saved at once."""
@@ -148,7 +201,7 @@ class Saver:
         if marks := {e.key: None if e.removed else e.record for e in step.events if e.key.startswith(keys.histories)}:
             self._marks = Marks(keys, filter(None, (self._marks.records | marks).values()))
         changes = dict(self._differences(step.events))
-        self._pending |= changes
+        self._pending |= changes | dict(self._history_differences(step))
         is_requested = bool(marks) or any(each.key in self._requests for each in step.events)
         return is_requested or any(self._choice.saving_of(key, b"") is Saving.AT_ONCE for key in changes)
 

@@ -5,6 +5,7 @@ import json
 from contextlib import AsyncExitStack, asynccontextmanager, closing
 from functools import partial
 
+import pytest
 from msgspec.structs import replace
 
 from cilia.bus import connect_bus
@@ -77,7 +78,8 @@ def has_records(path, number):
         return len([*volume.records()]) >= number
 
 
-async def test_policies_history_and_flows_survive_the_loss_of_etcd(site, tmp_path, monkeypatch):
+@pytest.mark.parametrize("has_volume", [False, True])
+async def test_policies_history_and_flows_survive_the_loss_of_etcd(site, tmp_path, monkeypatch, has_volume):
     monkeypatch.setattr(saving, "SAVE_SECONDS", 0.05)
     monkeypatch.setattr(archive, "RETRY_SECONDS", 0.2)
     for role in ("policy", "loadbalancer", "recorder"):
@@ -88,18 +90,19 @@ async def test_policies_history_and_flows_survive_the_loss_of_etcd(site, tmp_pat
         saved, revisions = SavedState(client, namespace="cilia", cluster="test"), []
         async with run_epoch(site, api, saved, "first") as stage:
             config = archive.Config(cluster="test", directory=tmp_path, etcd=site.etcd_config)
-            stack.push_async_callback(end, asyncio.create_task(archive.run(config)))
+            if has_volume:
+                stack.push_async_callback(end, asyncio.create_task(archive.run(config)))
             for text in (CLOSED, CLOSED.replace("nobody", "web")):
                 request = ApplyPolicies(text, author="ann")
                 revisions.append((await ask(stage.bus, "policy", "apply", request, PoliciesChanged)).revision)
             assert await wait_until(partial(read_warnings, stage.bus)) == (saving.LAGGING,)
-            saver = asyncio.create_task(saved.save_changes(stage.kvstore, "first"))
-            await wait_while(partial(read_warnings, stage.bus))
-            await end(saver)
             table = FlowTable(10, since_ns=1)
             table.add(seen())
             await FlowStore(stage.kvstore, KEYS).write(table, counts=True)
-            for role in ("policy", "recorder"):
+            saver = asyncio.create_task(saved.save_changes(stage.kvstore, "first"))
+            await wait_while(partial(read_warnings, stage.bus))
+            await end(saver)
+            for role in ("policy", "recorder") if has_volume else ():
                 await wait_until(partial(has_records, tmp_path / f"test-{role}.sqlite", 2))
         async with run_epoch(site, api, saved, "second") as stage:
             assert await wait_until(partial(read_revisions, stage.bus)) == revisions

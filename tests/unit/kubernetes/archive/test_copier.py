@@ -11,7 +11,7 @@ from cilia.contracts.keys import RecordSummary
 from cilia.contracts.tables import PolicyObject
 from cilia.runtime.concurrency.time_slice import run_sync
 from cilia.store.kvstore import Txn, delete, put
-from cilia.store.replica.history import History, HistoryTooShort, record_change
+from cilia.store.replica.history import History, HistoryTooShort, portable_entry, record_change
 from cilia.store.replica.marks import Step, put_mark
 from services.kubernetes.archive.copier import MAX_GAP_NS, Copier, read_documents
 from services.kubernetes.archive.volume import Volume
@@ -73,6 +73,27 @@ async def test_rollback_is_right_after_rebuilds_although_the_volume_missed_chang
         await history.since(min(missed))
     await history.prune(keep=1)
     assert [row.revision for row in await history.read()] == [max(states)]
+
+
+@pytest.mark.parametrize("saved", [1, 2, 3, 5])
+async def test_rollback_is_right_if_the_saved_state_has_entries_that_the_volume_missed(volume, saved):
+    lost = Epoch()
+    states = await change(lost, "a", "1") | await change(lost, "b", "1")
+    await end(await start_copier(lost, volume))
+    states |= await change(lost, "a", "2") | await change(lost, "c", "2") | await change(lost, "b", "2")
+    etcd, entries = await rebuild(lost), (await lost.range(KEYS.policy_revisions))[0]
+    await etcd.put_many([portable_entry(each.key, each.value, each.mod_revision) for each in entries[-saved:]])
+    await end(await start_copier(etcd, volume))
+    history, current = History(etcd, KEYS.policy_revisions), await read_documents(etcd, KEYS, 0)
+    missed = [*states][2:-saved]
+    assert sum(row.change.cause == "gap" for row in await history.read()) == bool(missed)
+    for revision in missed[:-1]:
+        del states[revision]
+        with pytest.raises(HistoryTooShort):
+            await history.since(revision)
+    for revision, expected in states.items():
+        found = current | documents_at(await history.since(revision), revision)
+        assert {key: each for key, each in found.items() if each} == expected
 
 
 @pytest.mark.parametrize("is_backup", [False, True])
