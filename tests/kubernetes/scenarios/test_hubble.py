@@ -57,11 +57,11 @@ def test_hubble_ui_port_forward_shows_drops_and_requires_token(cluster: Kubernet
 def test_a_port_forward_to_hubble_relay_serves_flows_only_with_a_certificate(
     installation: Installation, shop: Shop, tmp_path: Path
 ) -> None:
-    cluster, tls = installation.cluster, installation.unpack_secret("cilia-admin", tmp_path)
+    cluster, tls = installation.cluster, installation.unpack_secret("cilia-observer", tmp_path)
     port = installation.get("service", "hubble-relay")["spec"]["ports"][0]["port"]
     with first_line_of(cluster, "kubectl", "-n", NAMESPACE, "port-forward", "service/hubble-relay", f":{port}") as line:
         client = (sys.executable, "-m", __name__, line.split()[2], str(tls))
-        assert f"{shop.namespace.name}/stranger" in cluster.run(*client, "admin").split()
+        assert f"{shop.namespace.name}/stranger" in cluster.run(*client, "observer").split()
         assert "a client certificate is required" in cluster.attempt(*client, "anonymous").stderr
 
 
