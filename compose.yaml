@@ -120,6 +120,12 @@ services:
     command: cilia pki authorize etcd:2379 --timeout 10m
     depends_on: {etcd: *ready}
     volumes: [{<<: *tls, target: /pki/keeper, volume: {subpath: keeper}}]
+  # Renews the certificates in the volume, where all containers read them.
+  issuer: &issuer
+    <<: *pki
+    restart: unless-stopped
+    command: cilia pki serve
+    depends_on: {pki: *done}
   # For a client on the host: eval "$(docker compose run --rm -T credentials)" (docs/reference/integration.md).
   credentials:
     <<: *pki
@@ -287,7 +293,7 @@ services:
   mesh:
     <<: *replicas
     profiles: [mesh]
-    command: cilia-mesh --advertise mesh:2378
+    command: cilia-mesh --advertise mesh:2378 --issuer issuer:4225
     volumes: [{<<: *tls, volume: {subpath: mesh}}]
   connect:
     <<: *pki
@@ -307,6 +313,12 @@ services:
     profiles: [mesh]
     environment: {CILIA_CLUSTER: west, CILIA_PKI: /pki, CILIA_NATS_URLS: nats://west-nats:4222}
     command: cilia pki init --hosts west-nats,west-etcd agent.node1 admin.compose
+    volumes: ["west-pki:/pki"]
+  west-issuer:
+    <<: *issuer
+    profiles: [mesh]
+    environment: {CILIA_CLUSTER: west, CILIA_PKI: /pki}
+    depends_on: {west-pki: *done}
     volumes: ["west-pki:/pki"]
   west-authorize:
     <<: *authorize
@@ -349,7 +361,10 @@ services:
   west-policy: {<<: *west, command: cilia-policy, volumes: [{<<: *west-tls, volume: {subpath: policy}}]}
   west-loadbalancer: {<<: *west, command: cilia-loadbalancer, volumes: [{<<: *west-tls, volume: {subpath: loadbalancer}}]}
   west-recorder: {<<: *west, command: cilia-recorder, volumes: [{<<: *west-tls, volume: {subpath: recorder}}]}
-  west-mesh: {<<: *west, command: cilia-mesh --advertise west-mesh:2378, volumes: [{<<: *west-tls, volume: {subpath: mesh}}]}
+  west-mesh:
+    <<: *west
+    command: cilia-mesh --advertise west-mesh:2378 --issuer west-issuer:4225
+    volumes: [{<<: *west-tls, volume: {subpath: mesh}}]
   west-node: {<<: *node, profiles: [mesh], hostname: west-node, volumes: ["west-pins:/sys/fs/bpf"]}
   west-agent:
     <<: *agent

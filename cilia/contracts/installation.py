@@ -1,6 +1,6 @@
-"""Names that several parts of a Kubernetes installation of Cilia must agree on.
+"""Names that several parts of an installation of Cilia must agree on, mostly on Kubernetes.
 
-They are used by the CLI, the nodes, and the pods that issue Cilia's certificates.
+They are used by the CLI, the nodes, and the issuers of Cilia's certificates.
 """
 
 from typing import Final
@@ -22,3 +22,6 @@ CLUSTER_KEY: Final = "cluster"
 SECRET_LABELS: Final = {"app.kubernetes.io/name": "cilia", "app.kubernetes.io/managed-by": "cilia-issuer"}
 ENROLMENT_PATH: Final = "/v1/certificate"
 """HTTP path to which a node posts its current certificate, together with its token."""
+RENEWAL_PATH: Final = "/v1/renewal"
+"""HTTP path to which anyone may post a certificate, to get the newest one for the same key."""
+ISSUER_PORT: Final = 4225

@@ -1,8 +1,15 @@
 """API of the mesh component: connect, disconnect and inspect remote clusters."""
 
+from typing import Final
+
 from cilia.contracts.calls import OBSERVERS, Call
 from cilia.contracts.mesh import Membership, Remote, Standing
 from cilia.contracts.messages import Empty, Message
+
+RENEW_METHOD: Final = "/cilia.Mesh/Renew"
+"""The gateway's gRPC method that takes a remote cluster's certificate, and returns the renewed one.
+Both are PEM in a ``google.protobuf.BytesValue``.
+"""
 
 
 class PeerCredentials(Message, frozen=True):
@@ -64,6 +71,8 @@ class RemoteReport(Message, frozen=True):
     """
     gateways: tuple[str, ...] = ()
     """``host:port`` of the gateways that the cluster last announced; empty if they do not move."""
+    renewal_problem: str = ""
+    """Why the remote cluster has not renewed that certificate, although it is due."""
 
     @property
     def endpoints(self) -> tuple[str, ...]:

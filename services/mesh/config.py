@@ -22,6 +22,11 @@ class Config(ReplicaConfig, frozen=True, kw_only=True):
     replica announces its ``listen`` instead. Without ``etcd.tls``, remote clusters read etcd
     directly, by default at ``etcd.endpoints``.
     """
+    issuer: str = ""
+    """Address of this cluster's issuer, which renews the certificates of remote clusters, as
+    ``host:port``. If empty, the issuers of ``etcd.servers_file`` are used, or else port 4225 of the
+    hosts of ``nats.urls``.
+    """
     node_networks: tuple[str, ...] = ()
     """Networks of this cluster's nodes. Node addresses outside them are not exported. If empty, the
     /16 and /48 around each node's addresses are used.
@@ -82,6 +87,8 @@ class Config(ReplicaConfig, frozen=True, kw_only=True):
         check_setting("node_networks", self.node_networks, ip_network)
         if self.export_selector:
             check_setting("export_selector", [self.export_selector], LabelSelector.parse)
+        if self.issuer and not is_endpoint(self.issuer):
+            raise BadConfig("issuer", self.issuer, reason="must be host:port")
         for endpoint in self.advertise:
             if not is_endpoint(endpoint):
                 raise BadConfig("advertise", endpoint, reason="must be host:port")

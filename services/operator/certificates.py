@@ -3,7 +3,7 @@
 import asyncio
 import logging
 import ssl
-from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence, Set
 from dataclasses import dataclass, field
 from datetime import UTC, datetime, timedelta
 from functools import partial
@@ -21,12 +21,14 @@ from cilia.runtime.concurrency.time_slice import TimeSlice
 from cilia.runtime.errors import Failure, NoResponders, Refused, Unavailable
 from cilia.runtime.net.tls import Credentials
 from cilia.runtime.pki.authority import expiry
+from cilia.runtime.pki.renewal import is_overdue
 from services.operator.config import Config
 
 log = logging.getLogger(__name__)
 
 POLL_SECONDS: Final = 600.0
 """Interval at which each certificate is fetched again, unless it expires soon."""
+OVERDUE_POLL_SECONDS: Final = 60.0
 RESPONSE_SECONDS: Final = 3.0
 AGENTS_PER_ROUND: Final = 1000
 """Maximum number of agents that one round polls concurrently. The most overdue go first."""
@@ -52,6 +54,7 @@ class Certificates:
         self._clock = clock
         self._polls: dict[str, _PollSchedule] = {}
         self._ends: dict[str, datetime] = {}
+        self._overdue: set[str] = set()
         self._absent: set[str] = set()
         """Optional components whose absence has been logged."""
 
@@ -59,6 +62,11 @@ class Certificates:
     def seconds_left(self) -> float:
         """Seconds until the earliest expiry; infinite if none is known."""
         return min(((end - datetime.now(UTC)).total_seconds() for end in self._ends.values()), default=float("inf"))
+
+    @property
+    def overdue(self) -> Set[str]:
+        """The principals whose certificates should have been renewed."""
+        return self._overdue
 
     async def poll_expiries(self, nodes: Iterable[str]) -> Mapping[str, datetime]:
         """Poll the principals that are due, and return all expiry times. Empty without TLS."""
@@ -68,6 +76,7 @@ class Certificates:
         now = self._clock()
         self._polls = {name: self._polls.get(name) or _PollSchedule(now) for name in (*fetchers, *agents)}
         self._ends = {name: end for name, end in self._ends.items() if name in self._polls}
+        self._overdue &= self._ends.keys()
         due = {name: poll.due for name, poll in self._polls.items() if poll.due <= now}
         first = sorted(due.keys() & agents.keys(), key=due.__getitem__)[:AGENTS_PER_ROUND]
         await asyncio.gather(
@@ -105,12 +114,14 @@ class Certificates:
         try:
             if pem:
                 self._ends[name] = expiry(pem.encode())
+                (self._overdue.add if is_overdue(pem.encode(), datetime.now(UTC)) else self._overdue.discard)(name)
         except ValueError as error:
             self._retry(name, error)
         else:
             soon = datetime.now(UTC) + timedelta(days=self._config.certificate_days)
             has_warning = self._ends.get(name, soon) < soon  # it must end in the round after the renewal
-            self._polls[name] = _PollSchedule(self._clock() + (0 if has_warning else POLL_SECONDS))
+            seconds = OVERDUE_POLL_SECONDS if name in self._overdue else POLL_SECONDS
+            self._polls[name] = _PollSchedule(self._clock() + (0 if has_warning else seconds))
 
     def _retry(self, name: str, error: Exception) -> None:
         self._log_failure(name, error)
@@ -129,11 +140,17 @@ class Certificates:
         return (await self._bus.call(PROCESS_CERTIFICATE.of(role), Empty(), timeout=RESPONSE_SECONDS)).pem
 
     async def _fetch_tls_certificate(self, urls: Sequence[str]) -> str:
-        """Return the certificate that the first server presents in a TLS handshake."""
+        """Return the servers' certificate that expires first. Each machine renews its own copy."""
         if not urls:
             raise Unavailable("the server", "the servers file does not list it")
+        results = await asyncio.gather(*map(self._handshake, urls), return_exceptions=True)
+        if shown := [each for each in results if isinstance(each, str)]:
+            return min(shown, key=lambda pem: expiry(pem.encode()))
+        raise next(each for each in results if isinstance(each, BaseException))
+
+    async def _handshake(self, url: str) -> str:
         assert self._config.nats.credentials is not None
-        server, context = urlsplit(urls[0]), Credentials(self._config.nats.credentials).context()
+        server, context = urlsplit(url), Credentials(self._config.nats.credentials).context()
         async with asyncio.timeout(RESPONSE_SECONDS):
             _, writer = await asyncio.open_connection(server.hostname, server.port, ssl=context)
             writer.close()

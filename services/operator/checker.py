@@ -203,7 +203,7 @@ class ClusterChecker:
             [name for name, row in self.cache.nodes.items() if not row.runs_cilium]
         )
         now = datetime.fromtimestamp(self.wall_ns() / 1e9, UTC)
-        return certificate_warnings(ends, now, self.config.certificate_days)
+        return certificate_warnings(ends, now, self.config.certificate_days, self.certificates.overdue)
 
     async def _check_compaction(self) -> Found | None:
         """Return None while the result is unknown, so that a previous leader's finding remains."""

@@ -4,7 +4,7 @@ A warning's text contains no values that change over time, such as the time left
 is therefore written to etcd only once.
 """
 
-from collections.abc import Collection, Iterable, Iterator, Mapping
+from collections.abc import Collection, Container, Iterable, Iterator, Mapping
 from datetime import datetime, timedelta
 from enum import StrEnum
 
@@ -73,12 +73,12 @@ def policy_warnings(policies: Mapping[str, PolicyObject]) -> Found:
     }
 
 
-def certificate_warnings(ends: Mapping[str, datetime], now: datetime, days: float) -> Found:
-    """Return warnings for certificates that have expired, or expire within ``days``."""
-    soon = {name: end for name, end in ends.items() if end - now < timedelta(days=days)}
+def certificate_warnings(ends: Mapping[str, datetime], now: datetime, days: float, overdue: Container[str]) -> Found:
+    """Return warnings for certificates that are ``overdue``, or expire within ``days``."""
+    soon = {name: end for name, end in ends.items() if name in overdue or end - now < timedelta(days=days)}
     return {
-        name: f"its certificate {'expired' if end < now else 'expires'} on {end:%Y-%m-%d %H:%M} UTC; "
-        "run 'cilia pki rotate'"
+        name: f"its certificate {'expired' if end < now else 'expires'} on {end:%Y-%m-%d %H:%M} UTC, and was not "
+        "renewed; check the issuer and, under systemd, cilia-renew.timer (docs/operations/security.md#renewal)"
         for name, end in soon.items()
     }
 

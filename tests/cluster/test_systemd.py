@@ -219,6 +219,8 @@ def test_systemd_units_pass_verify_and_security_analysis(machine: Machine) -> No
         ("cilia@.service", 15),
         ("cilia-control-plane.service", 15),
         ("cilia-credentials@.service", 30),
+        ("cilia-issuer.service", 30),
+        ("cilia-renew.service", 30),
     ):
         command = ["systemd-analyze", "security", "--offline=true", f"--threshold={most}", str(UNITS / unit)]
         rated = subprocess.run(command, capture_output=True, text=True, check=False)

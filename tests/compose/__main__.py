@@ -119,7 +119,7 @@ def record(cluster: ComposeCluster) -> None:
 def observe(cluster: ComposeCluster) -> None:
     """hubble has them too, at the machine's ports: its API by certificate, its page, its history"""
     tls = f"{cluster.engine.room}/tls"
-    cluster.compose("cp", "cilia:/tls", tls)
+    cluster.engine.run("sh", "-ec", f"docker compose run --rm -T credentials --to {tls} | sh")
     token = cluster.compose("exec", "-T", "hubble", "cat", "/hubble/token").strip()
     cluster.engine.run(sys.executable, str(Path(__file__).with_name("viewer.py")), tls, token)
     block_until(lambda: "cilia-catalog" in cluster.cilia("at", "2s", "endpoints"))
@@ -300,6 +300,7 @@ STEPS: Final[tuple[Callable[[ComposeCluster], None], ...]] = (
     record,
     observe,
     credentials.connect_from_host,
+    credentials.renew_certificates,
     speakers.start_speakers,
     confine,
     speakers.stop_speakers,

@@ -23,6 +23,12 @@ GATEWAY = """cilia apply --wait --timeout %s -f - <<END
 {apiVersion: gateway.networking.k8s.io/v1, kind: Gateway, metadata: {name: web},
  spec: {gatewayClassName: cilium, listeners: [{name: http, port: 80, protocol: HTTP}]}}
 END"""
+BACKDATE = """
+from datetime import UTC, datetime, timedelta
+from pathlib import Path
+from cilia.runtime.pki.directory import PkiDirectory
+PkiDirectory(Path("/etc/cilia/pki"), "local").rotate(datetime.now(UTC) - timedelta(days=365, seconds=-60))
+"""
 
 
 def list_gateway_units(site, node):
@@ -83,6 +89,22 @@ def test_systemd_cluster_loads_renewed_certificates_once_distributed(site):
     site.follow(SEND)
     site.retry("admin", "cilia pki status")
     site.run("admin", HEALTHY)
+
+
+def test_systemd_cluster_outlives_its_certificates_and_a_node_returns_after_its_own_expired(site):
+    site.run("admin", f"systemctl stop cilia-issuer; /opt/cilia/bin/python -c '{BACKDATE}'")
+    end = time.monotonic() + 60
+    site.follow(SEND)
+    site.run("node2", "systemctl stop cilia-agent cilia-renew.timer")
+    site.run("admin", "systemctl start cilia-issuer")
+    for host in ("cp1", "cp2", "cp3", "node1"):
+        site.retry(host, "systemctl start cilia-renew")  # as its timer does
+    time.sleep(max(0.0, end - time.monotonic()))
+    site.follow([(("cp1", "cp2", "cp3"), "systemctl restart cilia-etcd cilia-nats")])
+    assert site.attempt("node2", "openssl x509 -checkend 0 -in /etc/cilia/pki/agent.node2/tls.crt").returncode
+    site.run("node2", "systemctl start cilia-agent cilia-renew.timer cilia-renew")
+    assert "2 of 2 ready" in site.run("admin", HEALTHY)
+    site.retry("admin", "cilia pki status")
 
 
 def test_etcd_member_certificate_authorities_can_be_replaced(site):

@@ -6,7 +6,16 @@ from typing import Final
 
 from cilia.runtime.errors import Failure
 
-AGENT_COMMANDS: Final = ("bgp speaker", "cleanup", "cluster", "demo", "docker serve", "node check", "trace")
+AGENT_COMMANDS: Final = (
+    "bgp speaker",
+    "cleanup",
+    "cluster",
+    "demo",
+    "docker serve",
+    "node check",
+    "pki serve",
+    "trace",
+)
 _AGENT_DIR: Final = Path(__file__).parents[3] / "services/agent"
 
 

@@ -39,6 +39,8 @@ def find_problem(layout: Layout, name: str, process: StartedProcess) -> str:
             return _find_connect_problem(process.namespace, layout.etcd)
         case "nats":
             return _find_connect_problem(process.namespace, layout.nats.removeprefix("nats://"))
+        case "issuer":
+            return _find_connect_problem(process.namespace, process.command[-1])
         case "agent":
             return _find_agent_problem(layout, node)
         case "web":

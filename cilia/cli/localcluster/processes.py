@@ -23,6 +23,7 @@ from cilia.cli.localcluster.layout import Layout, netns_path
 from cilia.cli.localcluster.procfs import cluster_env_marker, is_running, start_time
 from cilia.cli.localcluster.programs import find_program, local_environment, run_cilia
 from cilia.cli.localcluster.state import StartedProcess, UnderlayNode
+from cilia.contracts.installation import ISSUER_PORT
 from cilia.runtime.errors import Failure
 from cilia.runtime.pki.directory import NATS_CONFIG, PkiDirectory
 
@@ -112,6 +113,9 @@ def commands(
         for name in found.keys() - {"etcd", "nats"}:
             namespace, command = found[name]
             found[name] = (namespace, command + reporting)
+    if pki:
+        program = (sys.executable, "-P", "-m", "cilia.cli.localcluster.issuer")
+        found["issuer"] = (hub, (*program, layout.name, f"{address}:{ISSUER_PORT}"))
     return found
 
 

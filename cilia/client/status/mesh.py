@@ -68,3 +68,5 @@ def _check_remote(remote: RemoteReport, renewal: str, now_ns: int) -> Iterator[t
     if remote.expires_ns and left_ns < EXPIRY_WARNING_NS:
         level, verb = (Level.WARNING, "expires") if left_ns > 0 else (Level.ERROR, "expired")
         yield level, f"its certificate {verb} on {format_time(remote.expires_ns).split()[0]}; {renewal} renews it"
+    if remote.renewal_problem:
+        yield Level.WARNING, f"failed to renew its certificate: {remote.renewal_problem}"

@@ -12,7 +12,7 @@ import ssl
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from http import HTTPStatus
-from http.client import HTTPException, HTTPSConnection
+from http.client import HTTPException
 from pathlib import Path
 from typing import Final
 
@@ -25,10 +25,10 @@ from cilia.runtime.concurrency.notify import Broadcast
 from cilia.runtime.errors import Unavailable
 from cilia.runtime.files.disk import replace_file, sync_files
 from cilia.runtime.net.tls import CA_FILE, CERTIFICATE, KEY, KeyPair
+from cilia.runtime.pki.client import post
 
 log = logging.getLogger(__name__)
 
-REQUEST_SECONDS: Final = 5.0
 MAX_BACKOFF_SECONDS: Final = 10.0
 _FILES: Final = (CA_FILE, CERTIFICATE, KEY)
 
@@ -96,16 +96,10 @@ class Applicant:
         try:
             headers = {"Authorization": f"Bearer {(self.proof / 'token').read_text().strip()}"}
             trust = ssl.create_default_context(cafile=self.proof / CA_FILE)
-            connection = HTTPSConnection(issuer, timeout=REQUEST_SECONDS, context=trust)
-            try:
-                connection.request("POST", ENROLMENT_PATH, self._usable_certificate(), headers)
-                response = connection.getresponse()
-                body = response.read()
-            finally:
-                connection.close()
-            if response.status == HTTPStatus.NO_CONTENT:
+            status, body = post(issuer, ENROLMENT_PATH, self._usable_certificate(), trust, headers)
+            if status == HTTPStatus.NO_CONTENT:
                 return {}
-            if response.status == HTTPStatus.OK:
+            if status == HTTPStatus.OK:
                 files = msgspec.json.decode(body, type=dict[str, bytes])
                 return {name: files[name] for name in _FILES}
             reason = body.decode(errors="replace")

@@ -103,6 +103,20 @@ def issue(
     return _sign(builder.add_extension(x509.ExtendedKeyUsage(purposes), critical=False), key, signing)
 
 
+def extend(authority: IssuedCert, certificate: bytes, now: datetime) -> bytes:
+    """Return a certificate with a new lifetime and serial number, and otherwise the same content.
+
+    The caller must know that the authority has signed ``certificate``.
+    """
+    old, signing = x509.load_pem_x509_certificate(certificate), serialization.load_pem_private_key(authority.key, None)
+    key = old.public_key()
+    assert isinstance(signing, ec.EllipticCurvePrivateKey)
+    builder = x509.CertificateBuilder(old.issuer, old.subject, key, extensions=[*old.extensions])
+    builder = builder.serial_number(x509.random_serial_number()).not_valid_before(now - CLOCK_SKEW)
+    builder = builder.not_valid_after(min(now + LIFETIME, expiry(authority.certificate)))
+    return builder.sign(signing, hashes.SHA256()).public_bytes(serialization.Encoding.PEM)
+
+
 @dataclass(frozen=True, slots=True)
 class CertInfo:
     """The fields of a parsed certificate."""

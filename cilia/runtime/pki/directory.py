@@ -19,18 +19,21 @@ nats-server reads its files on a reload. etcd reads ``ca.crt`` at startup and it
 each handshake. ``nats.conf`` is therefore written last, together with nats-server's certificate, so
 that a TLS handshake shows whether the server has loaded the latest files.
 
-Only the owner can read any of it.
+Only the owner can read any of it. Changes hold a lock on the directory, because an issuer renews
+its certificates while commands replace or revoke them.
 """
 
+import fcntl
 import json
 import os
 import secrets
 import shutil
-from collections.abc import Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from datetime import datetime
+from functools import wraps
 from pathlib import Path
-from typing import Final
+from typing import Concatenate, Final, ParamSpec, TypeVar
 
 from cilia.contracts.mesh_service import PeerCredentials
 from cilia.contracts.permissions import on_the_bus
@@ -43,6 +46,7 @@ from cilia.runtime.pki.authority import (
     CertInfo,
     IssuedCert,
     expiry,
+    extend,
     issue,
     key_id,
     make_authority,
@@ -56,9 +60,11 @@ from cilia.runtime.pki.errors import (
     BadPrincipal,
     DamagedCertificate,
     NoAuthority,
+    NotRenewed,
     NotRevocable,
     WrongPhase,
 )
+from cilia.runtime.pki.renewal import RENEW_BEFORE, holder_of, is_due, is_same_holder
 from cilia.runtime.pki.sealing import KEY_HOLDERS, SECRETS_KEY, make_key, read_keys
 
 BASE_PRINCIPALS: Final = tuple(Principal(role) for role in (*SERVERS, *ELECTED, Role.HUBBLE, Role.KEEPER))
@@ -69,9 +75,25 @@ _CRL_SERVERS: Final = (Role.HUBBLE, Role.MESH, Role.ETCD)
 NATS_CONFIG: Final = "nats.conf"
 CRL_FILE: Final = "revoked.crl"
 FORMAT_FILE: Final = "format"
+MEMBERS_PREFIX: Final = "peers-"
 HANDSHAKE_SECONDS: Final = 10
 LOOPBACK_HOSTS: Final = ("127.0.0.1", "localhost")
 """NATS's certificate always has these names, for clients of a published or forwarded port."""
+_P = ParamSpec("_P")
+_T = TypeVar("_T")
+
+
+def _exclusive(
+    method: Callable[Concatenate["PkiDirectory", _P], _T],
+) -> Callable[Concatenate["PkiDirectory", _P], _T]:
+    """Make a method hold the directory's lock."""
+
+    @wraps(method)
+    def locked(directory: "PkiDirectory", /, *arguments: _P.args, **named: _P.kwargs) -> _T:
+        with directory.lock():
+            return method(directory, *arguments, **named)
+
+    return locked
 
 
 class PkiDirectory:
@@ -90,8 +112,30 @@ class PkiDirectory:
         )
         self._issued = self.path / "authority" / "issued"
         self._peers = self.path / "authority" / "peers"
+        self._members = self.path / "authority" / "members"
         self._format = self.path / "authority" / FORMAT_FILE
+        self._is_locked = False
         self._check_format()
+
+    @property
+    def has_authority(self) -> bool:
+        """Whether this is the directory of the certificate authority, rather than a copy."""
+        return self._format.parent.is_dir()
+
+    @contextmanager
+    def lock(self) -> Iterator[None]:
+        """Keep other processes from changing the directory. A nested call does nothing."""
+        if self._is_locked or not self.has_authority:
+            yield
+            return
+        opened = os.open(self._format.parent, os.O_RDONLY | os.O_DIRECTORY)
+        try:
+            fcntl.flock(opened, fcntl.LOCK_EX)
+            self._is_locked = True
+            yield
+        finally:
+            self._is_locked = False
+            os.close(opened)
 
     def _check_format(self) -> int:
         # os.path.isfile also returns False if access is denied. Skipping the check is then safe,
@@ -116,6 +160,7 @@ class PkiDirectory:
         present = (each / CERTIFICATE for each in (self._current, self._next, self._previous))
         return {each.parent.name: expiry(each.read_bytes()) for each in present if each.exists()}
 
+    @_exclusive
     def complete(self, principals: Iterable[Principal], hosts: Sequence[str], now: datetime) -> list[Principal]:
         """Create the authority and any missing certificates. Return the principals that got one.
 
@@ -129,6 +174,7 @@ class PkiDirectory:
         self._revoke((), [role for role in _CRL_SERVERS if not (self.of(Principal(role)) / CRL_FILE).exists()], now)
         return missing
 
+    @_exclusive
     def issue(self, principals: Iterable[Principal], hosts: Sequence[str], now: datetime) -> None:
         """Issue new certificates for the principals, replacing their current ones.
 
@@ -159,21 +205,82 @@ class PkiDirectory:
 
         A member has full access, so no client's certificate may come from the same authority.
         """
-        place = self.path / "authority" / "members" / str(server)
+        place = self._members / str(server)
         if not place.exists() or expiry((place / CERTIFICATE).read_bytes()) <= now:
             shutil.rmtree(place, ignore_errors=True)
             self._make_authority(place, now)
         authority = self._read_authority(now, place)
         issued = issue(authority, server, hosts, now, is_peer=True)
         files = {CA_FILE: authority.certificate, KEY: issued.key, CERTIFICATE: issued.certificate}
-        _write(self.of(server), {f"peers-{name}": data for name, data in files.items()})
+        _write(self.of(server), {MEMBERS_PREFIX + name: data for name, data in files.items()})
 
+    @_exclusive
     def rotate(self, now: datetime) -> list[Principal]:
         """Issue a new certificate for every principal, and return the principals."""
         principals = list(self.holders())
         self.issue(principals, (), now)
         return principals
 
+    @_exclusive
+    def renew(self, now: datetime, report: Callable[[str], None]) -> list[Principal]:
+        """Renew the certificates that are due, for the same keys. Return their principals.
+
+        A failure is passed to ``report``, and does not hold up the other certificates.
+
+        Raises:
+            NoAuthority: The directory has no certificate authority.
+        """
+        if not self.has_authority:
+            raise NoAuthority(self.path)
+        renewed = []
+        for place in sorted((*self.path.glob("*/"), *self._peers.glob("*/"))):
+            for file in _certificates_in(place):
+                try:
+                    if principal := self._renew_file(file, now):
+                        renewed.append(principal)
+                except (NotRenewed, OSError) as error:
+                    report(f"failed to renew {file}: {error}")
+        return list(dict.fromkeys(renewed))
+
+    @_exclusive
+    def renew_shown(self, shown: bytes, now: datetime) -> bytes:
+        """Return the newest certificate for the name and key of ``shown``, renewed if it was due.
+
+        Only the key that a principal got last is renewed. Revoking a name, or issuing it a new key,
+        therefore also ends the renewal of all its earlier certificates.
+
+        Raises:
+            NotRenewed: The directory has no certificate for this name and key.
+        """
+        if (holder := holder_of(shown)) is None:
+            raise NotRenewed("the request is not a certificate issued by 'cilia pki'")
+        name, is_peer = holder.principal, holder.principal.role is Role.PEER
+        for file in _certificates_in(self._peers / str(name) if is_peer else self.of(name)):
+            if is_same_holder(shown, file.read_bytes()):
+                self._renew_file(file, now)
+                return file.read_bytes()
+        advice = "run 'cilia mesh rotate'" if is_peer else f"copy {self.of(name)} to its machines, if it is still valid"
+        raise NotRenewed(f"this certificate of {name} was revoked or replaced; {advice}")
+
+    def _renew_file(self, file: Path, now: datetime) -> Principal | None:
+        """Renew a certificate with the authority that signed it. Return None if it is not due."""
+        if (holder := holder_of(file.read_bytes())) is None:
+            raise NotRenewed("it is not a certificate issued by 'cilia pki'")
+        if holder.expires >= now + RENEW_BEFORE:
+            return None
+        for place in (self._current, self._next, self._previous, self._members / holder.principal.role):
+            if (place / KEY).exists() and key_id(signer := (place / CERTIFICATE).read_bytes()) == holder.authority:
+                if not is_due(holder, signer, now):
+                    return None
+                if expiry(signer) > now:
+                    renewed = extend(self._read_authority(now, place), file.read_bytes(), now)
+                    self._record_serial(holder.principal, read_certificate(renewed).serial)
+                    sync_files([self._issued])
+                    replace_certificate(file, renewed)
+                    return holder.principal
+        raise NotRenewed(f"the CA that signed the certificate of {holder.principal} has expired or was replaced")
+
+    @_exclusive
     def revoke(self, principals: Iterable[Principal], now: datetime) -> None:
         """Revoke all certificates that were ever issued to the principals.
 
@@ -229,13 +336,15 @@ class PkiDirectory:
         issued = issue(self._read_authority(now, self._newest_authority()), principal, (), now)
         self._record_serial(principal, read_certificate(issued.certificate).serial)
         yield PeerCredentials(self._trust_bundle().decode(), issued.certificate.decode(), issued.key.decode())
-        _write(self._peers / str(principal), {CERTIFICATE: issued.certificate})
+        with self.lock():
+            _write(self._peers / str(principal), {CERTIFICATE: issued.certificate})
 
     def outdated_peers(self) -> list[Principal]:
         """Return the remote clusters whose certificate is not signed by the newest authority."""
         newest = self._newest_authority() / CERTIFICATE
         return [each for each, holder in self.peers().items() if holder.authority != key_id(newest.read_bytes())]
 
+    @_exclusive
     def prepare_authority(self, now: datetime) -> None:
         """Create the next authority, and add it to the trusted authorities of every principal."""
         if self._previous.exists():
@@ -246,6 +355,7 @@ class PkiDirectory:
         if expiry((self._current / CERTIFICATE).read_bytes()) > now:
             self.rotate(now)  # a new certificate shows that its process has received the new ca.crt
 
+    @_exclusive
     def switch_authority(self, now: datetime) -> list[Principal]:
         """Make the next authority current, and reissue all certificates. Return the principals."""
         if self._next.exists():
@@ -256,6 +366,7 @@ class PkiDirectory:
             raise WrongPhase("switch", "there is no new CA to switch to; run the step 'prepare' first")
         return self.rotate(now)
 
+    @_exclusive
     def retire_authority(self, now: datetime) -> None:
         """Remove the previous authority from the trusted authorities of every principal."""
         if not self._previous.exists():
@@ -370,6 +481,27 @@ def read_principals(names: Iterable[str]) -> list[Principal]:
         except ValueError as error:
             raise BadPrincipal(name, str(error)) from None
     return found
+
+
+def replace_certificate(file: Path, certificate: bytes) -> None:
+    """Replace a certificate file atomically and durably, and keep its owner and mode.
+
+    Root does this in directories that belong to other users, so no link is followed for writing.
+    """
+    old, draft = file.stat(), file.with_name(f"{file.name}.new")
+    draft.unlink(missing_ok=True)
+    with open(os.open(draft, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600), "wb") as opened:
+        opened.write(certificate)
+        opened.flush()
+        os.fchmod(opened.fileno(), old.st_mode & 0o666)
+        if os.geteuid() == 0:
+            os.fchown(opened.fileno(), old.st_uid, old.st_gid)
+        os.fsync(opened.fileno())
+    draft.replace(file)
+
+
+def _certificates_in(place: Path) -> list[Path]:
+    return [file for file in (place / CERTIFICATE, place / (MEMBERS_PREFIX + CERTIFICATE)) if file.exists()]
 
 
 def _read_certs(directory: Path) -> dict[Principal, CertInfo]:

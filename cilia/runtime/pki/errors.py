@@ -50,3 +50,7 @@ class WrongPhase(Failure):
 
     def __init__(self, step: str, reason: str) -> None:
         super().__init__(f"--authority {step}: {reason}")
+
+
+class NotRenewed(Failure):
+    """A certificate cannot be renewed, and a retry does not help. The message says why."""

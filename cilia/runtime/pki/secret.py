@@ -7,6 +7,7 @@
     cluster-former.crt                    after "switch": trusted, but no longer signing
     peers...                              the same keys, for connections between servers
     secrets.key                           encrypts secrets in etcd; no step changes it
+    peer.NAME.crt                         a remote cluster's latest certificate, or "revoked"
     pending                               the step that not all pods have loaded yet
 """
 
@@ -14,8 +15,10 @@ from collections.abc import Mapping
 from datetime import datetime
 from typing import Final
 
-from cilia.runtime.pki.authority import IssuedCert, make_authority
-from cilia.runtime.pki.errors import WrongPhase
+from cilia.contracts.principals import Principal, Role
+from cilia.runtime.pki.authority import IssuedCert, extend, make_authority
+from cilia.runtime.pki.errors import NotRenewed, WrongPhase
+from cilia.runtime.pki.renewal import holder_of, is_due, is_same_holder, is_signed_by
 
 AUTHORITY_NAMES: Final = ("cluster", "peers")
 PENDING: Final = "pending"
@@ -30,6 +33,29 @@ def newest_authority(keys: Mapping[str, bytes]) -> IssuedCert:
     """Return the cluster's prepared authority, or else the signing one."""
     name = "cluster-next" if "cluster-next.crt" in keys else "cluster"
     return IssuedCert(keys[f"{name}.crt"], keys[f"{name}.key"])
+
+
+def peer_entry(peer: Principal) -> str:
+    """Return the name of the entry with a remote cluster's latest certificate."""
+    return f"{peer}.crt"
+
+
+def renew_peer(keys: Mapping[str, bytes], shown: bytes, now: datetime) -> bytes:
+    """Return a remote cluster's certificate, renewed for the same key if it is due.
+
+    A certificate of release 0.4 has no entry, and is renewed until the cluster gets another.
+
+    Raises:
+        NotRenewed: The certificate is not a remote cluster's latest, or its authority is gone.
+    """
+    names = (name for name in ("cluster", "cluster-next") if f"{name}.key" in keys)
+    signers = (IssuedCert(keys[f"{name}.crt"], keys[f"{name}.key"]) for name in names)
+    holder, signer = holder_of(shown), next((each for each in signers if is_signed_by(shown, each.certificate)), None)
+    if holder is None or signer is None or holder.principal.role is not Role.PEER:
+        raise NotRenewed("the request is not a remote cluster's certificate from the current CA")
+    if not is_same_holder(shown, keys.get(peer_entry(holder.principal), shown)):
+        raise NotRenewed(f"this certificate of {holder.principal} was revoked or replaced; run 'cilia mesh rotate'")
+    return extend(signer, shown, now) if is_due(holder, signer.certificate, now) else shown
 
 
 def begin_step(keys: Mapping[str, bytes], step: str, now: datetime) -> dict[str, bytes]:

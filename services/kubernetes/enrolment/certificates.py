@@ -5,22 +5,13 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from datetime import datetime
 
-from cryptography.x509 import ExtensionNotFound
-
 from cilia.contracts.principals import SERVERS, Principal
 from cilia.runtime.net.tls import CA_FILE, CERTIFICATE, KEY
-from cilia.runtime.pki.authority import LIFETIME, CertInfo, IssuedCert, expiry, issue, key_id, read_certificate
+from cilia.runtime.pki.authority import CertInfo, IssuedCert, issue, key_id
+from cilia.runtime.pki.renewal import holder_of, is_due
 
 Files = Mapping[str, bytes]
 """Content of a Secret or a directory, by name."""
-
-
-def holder_of(certificate: bytes) -> CertInfo | None:
-    """Parse a certificate. Return None if it is invalid or is not a Cilia certificate."""
-    try:
-        return read_certificate(certificate)
-    except (ValueError, ExtensionNotFound):
-        return None
 
 
 @dataclass(frozen=True, slots=True)
@@ -46,7 +37,7 @@ class Signer:
         """
         return (
             holder.authority == key_id(self.authority.certificate)
-            and holder.expires >= min(now + LIFETIME / 2, expiry(self.authority.certificate))
+            and not is_due(holder, self.authority.certificate, now)
             and (holder.principal.role not in SERVERS or set(holder.hosts) == set(self.hosts))
         )
 

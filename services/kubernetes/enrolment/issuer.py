@@ -16,13 +16,15 @@ from cilia.contracts.subjects import Subjects
 from cilia.runtime.concurrency.notify import Wakeup
 from cilia.runtime.errors import Unavailable
 from cilia.runtime.files.disk import replace_file
-from cilia.runtime.net.tls import Credentials
 from cilia.runtime.pki.directory import NATS_CONFIG, nats_config
+from cilia.runtime.pki.issuer import serve_requests
+from cilia.runtime.pki.renewal import holder_of
+from cilia.runtime.pki.secret import renew_peer
 from services.kubernetes.api.client import Client, Request
 from services.kubernetes.api.objects import Part
 from services.kubernetes.api.reflector import Reflector
 from services.kubernetes.api.resources import NODES, Resource
-from services.kubernetes.enrolment.certificates import Files, holder_of
+from services.kubernetes.enrolment.certificates import Files
 from services.kubernetes.enrolment.config import Config
 from services.kubernetes.enrolment.members import Member, agent_principal, nodes_by_principal, read_member
 from services.kubernetes.enrolment.secrets import Keyring, ensure_secrets
@@ -40,7 +42,6 @@ ACCOUNT: Final = "cilia-agent"
 NODE_NAME: Final = "authentication.kubernetes.io/node-name"
 MAX_REVIEWS: Final = 16
 """Maximum number of concurrent TokenReviews. Further requests get HTTP 429."""
-MAX_BYTES: Final = 8192
 
 
 class Issuer:
@@ -157,7 +158,7 @@ def node_of(verdict: TokenReviewStatus, namespace: str) -> str:
 
 
 class EnrolmentServer:
-    """The HTTPS server for certificate requests from nodes.
+    """The HTTPS server for certificate requests from nodes, and from the mesh gateway.
 
     A client cannot choose the node name. It presents its pod's service account token, and the API
     server reports which node runs that pod. If the client's certificate needs no renewal, the API
@@ -171,17 +172,12 @@ class EnrolmentServer:
     async def serve(self) -> None:
         """Serve until cancelled. Uses nats-server's certificate, which has the same addresses."""
         await self._issuer.is_serving.wait()
-        application = web.Application(client_max_size=MAX_BYTES)
-        application.router.add_post(ENROLMENT_PATH, self._handle_request)
-        runner = web.AppRunner(application, access_log=None, shutdown_timeout=1, keepalive_timeout=10)
-        await runner.setup()
-        host, _, port = self._config.listen.rpartition(":")
-        tls = Credentials(self._config.directory / Role.NATS).server_context()
-        try:
-            await web.TCPSite(runner, host, int(port), ssl_context=tls).start()
-            await asyncio.Event().wait()
-        finally:
-            await runner.cleanup()
+        handlers = {ENROLMENT_PATH: self._handle_request}
+        await serve_requests(self._config.listen, self._config.directory / Role.NATS, self._renew_peer, handlers)
+
+    def _renew_peer(self, shown: bytes, now: datetime) -> bytes:
+        assert self._issuer.keyring is not None
+        return renew_peer(self._issuer.keyring.authority_entries, shown, now)
 
     async def _handle_request(self, request: web.Request) -> web.Response:
         shown, keyring, now = holder_of(await request.read()), self._issuer.keyring, datetime.now(UTC)

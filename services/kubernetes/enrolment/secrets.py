@@ -7,7 +7,7 @@ resource version that was read, so one issuer succeeds and the others read again
 import logging
 from collections.abc import Callable, Iterable, Mapping
 from contextlib import suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from datetime import datetime
 from functools import partial
 from typing import Final
@@ -61,6 +61,8 @@ class Keyring:
     signer: Signer
     peer_signer: Signer
     generations: Mapping[Principal, str]
+    authority_entries: Files = field(repr=False)
+    """All entries of the authorities' Secret."""
 
 
 async def ensure_secrets(client: Client, config: Config, now: datetime) -> Keyring:
@@ -94,7 +96,7 @@ async def ensure_secrets(client: Client, config: Config, now: datetime) -> Keyri
     kept.append(await keep(ADMIN_SECRET, lambda files: {**signer.renew(ADMIN, files, now), **place}))
     kept.append(await keep(OBSERVER_SECRET, lambda files: {**signer.renew(OBSERVER, files, now), **place}))
     holders = (read_certificate(files[CERTIFICATE]) for files in kept)
-    return Keyring(signer, peer_signer, {holder.principal: holder.generation for holder in holders})
+    return Keyring(signer, peer_signer, {holder.principal: holder.generation for holder in holders}, keys)
 
 
 async def record_members(client: Client, namespace: str, peer_urls: Iterable[str], *, cluster: str) -> None:

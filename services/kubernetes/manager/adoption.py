@@ -3,9 +3,9 @@
 from urllib.parse import urlsplit
 
 from cilia.runtime.net.tls import CERTIFICATE
+from cilia.runtime.pki.renewal import holder_of
 from services.kubernetes.api.client import Request
 from services.kubernetes.api.resources import SECRETS
-from services.kubernetes.enrolment.certificates import holder_of
 from services.kubernetes.enrolment.secrets import MEMBERS_SECRET, Secret
 from services.kubernetes.manager.context import Context
 

@@ -8,7 +8,7 @@ import logging
 import socket
 import ssl
 from collections import Counter
-from collections.abc import Awaitable, Callable, Iterable
+from collections.abc import Awaitable, Callable, Iterable, Mapping
 from functools import partial
 from typing import Any, Final, TypeAlias
 from urllib.parse import urlsplit
@@ -30,6 +30,7 @@ from cilia.store.kvstore.errors import Compacted, KvstoreError, KvstoreRefused, 
 from cilia.store.kvstore.schema import message
 from services.mesh.config import Config
 from services.mesh.gateway.peers import PeerAuthorizer
+from services.mesh.gateway.renewal import RenewalRelay, find_issuers
 from services.mesh.gateway.requests import confine_range, confine_watch
 
 MAX_CALLS: Final = 16
@@ -73,17 +74,17 @@ async def run_gateway(
     except (OSError, ValueError, OverflowError) as error:
         raise BadConfig("listen", config.listen, reason=str(error)) from error
     channel = Channel(config.etcd)
-    gateway = Gateway(
-        channel, ExportKeys(config.cluster), PeerAuthorizer(is_remote, RevokedSerials(credentials)), learn
-    )
+    revoked = RevokedSerials(credentials)
+    gateway = Gateway(channel, ExportKeys(config.cluster), PeerAuthorizer(is_remote, revoked), learn)
+    renewals = RenewalRelay(partial(find_issuers, config), credentials, is_remote, revoked)
     try:
         with listening:
-            await gateway.serve(listening, Credentials(credentials).server_context("h2"))
+            await gateway.serve(listening, Credentials(credentials).server_context("h2"), renewals.methods)
     finally:
         await channel.close()
 
 
-# Serves the three etcd RPCs that a remote cluster needs. All others are unimplemented.
+# Serves the three etcd RPCs that a remote cluster needs. Its other RPCs are unimplemented.
 
 
 class Gateway:
@@ -97,8 +98,8 @@ class Gateway:
         self._peers = peers
         self._calls = Counter[str]()
 
-    async def serve(self, listening: socket.socket, tls: ssl.SSLContext) -> None:
-        """Serve until cancelled."""
+    async def serve(self, listening: socket.socket, tls: ssl.SSLContext, others: Mapping[str, Handler]) -> None:
+        """Serve until cancelled. The ``others`` methods authorise their callers themselves."""
         logging.getLogger("grpclib").setLevel(logging.WARNING)  # it logs every disconnection
         methods = {
             f"/etcdserverpb.{service}/{name}": Handler(
@@ -110,7 +111,7 @@ class Gateway:
                 ("Watch", "Watch", Cardinality.STREAM_STREAM, self._watch),
             )
         }
-        await Listener(methods, KEEPALIVE_SECONDS, self._peers.quota_owner).run(listening, tls)
+        await Listener({**methods, **others}, KEEPALIVE_SECONDS, self._peers.quota_owner).run(listening, tls)
 
     async def _guard(self, response: Callable[[Any, Any, Any], Awaitable[None]], stream: Any) -> None:
         certificate = stream.peer.cert()

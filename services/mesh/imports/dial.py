@@ -41,7 +41,7 @@ class Dialler:
         Raises:
             BadInput: The credentials are corrupt. There is no fallback to plain text.
         """
-        pair, endpoints = self._read_credentials(), self.remote.endpoints
+        pair, endpoints = self.read_credentials(), self.remote.endpoints
         first = attempt % len(endpoints)
         config = EtcdConfig(endpoints=endpoints[first:] + endpoints[:first], server_name=MESH_HOST if pair else "")
         return connect_kvstore(config, stranger=RemoteEtcd(pair, MAX_MESSAGE_BYTES))
@@ -49,12 +49,17 @@ class Dialler:
     def expires_ns(self) -> int:
         """Return the client certificate's expiry as Unix time in ns; 0 if none can be read."""
         try:
-            pair = self._read_credentials()
+            pair = self.read_credentials()
             return int(expiry(pair.certificate).timestamp()) * 10**9 if pair else 0
         except (BadInput, ValueError):
             return 0
 
-    def _read_credentials(self) -> KeyPair | None:
+    def read_credentials(self) -> KeyPair | None:
+        """Return the stored credentials; None for a connection without TLS.
+
+        Raises:
+            BadInput: The credentials are corrupt, or cannot be decrypted.
+        """
         if self.secret is None:
             return None
         try:

@@ -28,6 +28,7 @@ from services.mesh.imports.locator import Locator
 from services.mesh.imports.metrics import Counters
 from services.mesh.imports.quota import READ_RATE_FACTOR, Quota, TokenBucket, max_held_bytes
 from services.mesh.imports.remote_gateways import RemoteGateways
+from services.mesh.imports.renewal import Renewal
 from services.mesh.imports.rows import Kind, as_exported, kind_of, unknown_pod_identity
 from services.mesh.imports.store import Store
 from services.mesh.imports.sync_buffer import Step
@@ -88,6 +89,7 @@ class Importer:
         self._news = WatchStatus()
         self._dialler = Dialler(remote, None)
         self._expires_ns = 0
+        self._renewal = Renewal(store, self._announced_gateways)
         self._unwritten: Rows = {}
         self._wholes_written = 0
 
@@ -101,11 +103,21 @@ class Importer:
         timers, admission = self._timers, self._admission
         refusals = admission.refusals(MAX_REFUSALS)
         counts, refused = admission.counts, len(admission.refused)
-        announced = self._resources.gateways.of(self.bounds.membership.name).addresses
-        gateways = endpoints_at(announced, self._remote.endpoints[0]) if announced else ()
         return RemoteReport(
-            self._remote, timers.standing, counts, timers.age_seconds, refused, refusals, self._expires_ns, gateways
+            remote=self._remote,
+            standing=timers.standing,
+            counts=counts,
+            age_seconds=timers.age_seconds,
+            refused=refused,
+            refusals=refusals,
+            expires_ns=self._expires_ns,
+            gateways=self._announced_gateways(),
+            renewal_problem=self._renewal.problem,
         )
+
+    def _announced_gateways(self) -> tuple[str, ...]:
+        announced = self._resources.gateways.of(self.bounds.membership.name).addresses
+        return endpoints_at(announced, self._remote.endpoints[0]) if announced else ()
 
     def recheck_address(self, address: int) -> None:
         """Schedule the re-evaluation of the rows that depend on a node address."""
@@ -138,7 +150,7 @@ class Importer:
             Unavailable: The local etcd does not respond to the initial reads.
         """
         async with self._resources.recalls:
-            await self._revalidate_stored([Kind.IDENTITIES, Kind.ENDPOINTS, Kind.BACKENDS, Kind.ENCRYPTION])
+            await self._revalidate_stored([each for each in Kind if each is not Kind.NODES])
         config = self._resources.config
         follower = ExportWatcher(
             bounds=self.bounds,
@@ -159,7 +171,7 @@ class Importer:
             allowance=TokenBucket(READ_RATE_FACTOR * config.most_bytes_per_second, 2 * max_held_bytes(config)),
         )
         loops = {"rows": lambda: self._write_updates(follower), "timers": self._run_timers, "follower": follower.run}
-        await supervise(loops, stop=asyncio.Event())
+        await supervise({**loops, "renewal": lambda: self._renewal.run(self._dialler)}, stop=asyncio.Event())
 
     def _node_addresses(self) -> list[str]:
         rows = (row for key, row in self._admission.admitted.items() if key.startswith(Kind.NODES))

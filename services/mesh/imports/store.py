@@ -12,12 +12,14 @@ from typing import Final
 import msgspec
 
 from cilia.contracts.keys import Keys
-from cilia.contracts.mesh import Standing
+from cilia.contracts.mesh import Remote, Standing
+from cilia.contracts.mesh_service import PeerCredentials
 from cilia.runtime.concurrency.backoff import Backoff
 from cilia.runtime.errors import Unavailable
 from cilia.store.kvstore import Compare, Etcd, Limits, Op, OutOfSpace, Txn, delete, get, get_prefix, put, unchanged
 from cilia.store.replica.vault import Vault
 from services.mesh.imports.admission import Rows
+from services.mesh.imports.quota import COUNTED_KINDS
 from services.mesh.imports.rows import KINDS, Kind
 from services.mesh.removal import imported_prefixes, remove_remote
 
@@ -29,7 +31,8 @@ OPERATION_BYTES: Final = 256
 """Overhead of one operation in addition to its row: the local key prefix and protobuf framing."""
 RESERVED_BYTES: Final = 4096
 """Bytes of a transaction that are reserved for its conditions and the status record."""
-_ORDER: Final = (Kind.IDENTITIES, Kind.NODES, Kind.ENCRYPTION, Kind.ENDPOINTS, Kind.BACKENDS)
+_SINGLE_RECORDS: Final = tuple(each for each in Kind if each not in COUNTED_KINDS)
+_ORDER: Final = (Kind.IDENTITIES, Kind.NODES, *_SINGLE_RECORDS, Kind.ENDPOINTS, Kind.BACKENDS)
 
 
 def sort_by_dependency(rows: Rows) -> list[tuple[str, bytes | None]]:
@@ -93,6 +96,17 @@ class Store:
     def decrypt(self, secret: bytes) -> bytes:
         """Decrypt the credentials that :meth:`open` returned, or raise Locked."""
         return self._vault.open(self._keys.secrets + self._name, secret) if self._vault else secret
+
+    async def write_credentials(self, credentials: PeerCredentials, remote: Remote) -> None:
+        """Replace the credentials, unless the connection has changed. The importer then restarts.
+
+        Raises:
+            Unavailable, KvstoreError: etcd does not respond or refuses, or the vault lacks its key.
+        """
+        key, plain = self._keys.secrets + self._name, msgspec.json.encode(credentials)
+        value = await self._vault.protect(key, plain) if self._vault else plain
+        writes = (put(key, value), put(self._keys.remotes + self._name, msgspec.json.encode(remote)))
+        await self._etcd.txn(Txn(self._conditions, writes))
 
     async def read(self, kinds: Iterable[Kind]) -> dict[str, bytes]:
         """Return the stored rows of some kinds.

@@ -90,14 +90,14 @@ async def running_issuer(kubeconfig: Path, directory: Path) -> AsyncIterator[Run
         await wait_until(lambda: running.done() or users.exists())
         assert not running.done(), running.exception()
         with start_nats(directory, ("-c", str(users))) as nats:
-            await wait_until(lambda: _listens(config.listen))
+            await wait_until(lambda: listens(config.listen))
             yield RunningIssuer(config, nats)
             assert not running.done(), running.exception()
     finally:
         await end(running)
 
 
-async def _listens(address: str) -> bool:
+async def listens(address: str) -> bool:
     host, _, port = address.partition(":")
     try:
         _, writer = await asyncio.open_connection(host, port)

@@ -6,8 +6,8 @@ import asyncio
 import base64
 import socket
 from collections.abc import AsyncIterator
-from contextlib import AsyncExitStack
-from datetime import timedelta
+from contextlib import AsyncExitStack, suppress
+from datetime import UTC, datetime, timedelta
 from pathlib import Path
 
 import msgspec
@@ -16,6 +16,7 @@ from aiohttp import web
 
 from cilia.bus import BusConfig
 from cilia.contracts.ids import NodeName
+from cilia.contracts.principals import Principal, Role
 from cilia.contracts.servers import Servers
 from cilia.flows.relay.live import in_background
 from cilia.runtime.concurrency.notify import Broadcast
@@ -24,10 +25,15 @@ from cilia.runtime.files.disk import replace_file
 from cilia.runtime.net.identify import identify
 from cilia.runtime.net.readiness import readable
 from cilia.runtime.pki.applicant import Applicant
+from cilia.runtime.pki.authority import IssuedCert, expiry, issue
+from cilia.runtime.pki.client import fetch_renewed
+from cilia.runtime.pki.errors import NotRenewed
+from cilia.runtime.pki.renewal import choose_newer
+from cilia.runtime.pki.secret import peer_entry
 from cilia.runtime.process.lifecycle import supervise
 from laboratory.kubernetes.fake_api.objects import node
 from laboratory.kubernetes.fake_api.server import Call, FakeApiServer
-from laboratory.wait import wait_until
+from laboratory.wait import wait_until, wait_while
 from services.agent.base.config import Config as AgentConfig
 from services.agent.features.enrolment import EnrolmentSubsystem
 from services.kubernetes.enrolment.issuer import NODE_NAME
@@ -95,7 +101,7 @@ async def test_agent_turns_to_a_new_issuer_without_waiting_for_a_hung_one(
     def publish(address: str) -> None:
         replace_file(tmp_path / "servers.json", msgspec.json.encode(Servers(epoch="a", issuers=(address,))))
 
-    monkeypatch.setattr("cilia.runtime.pki.applicant.REQUEST_SECONDS", 3600)
+    monkeypatch.setattr("cilia.runtime.pki.client.REQUEST_SECONDS", 3600)
     proof, tls = (await issuer.enrol(tmp_path / "node", "node2")).parent, tmp_path / "fresh"
     nats = BusConfig(servers_file=tmp_path / "servers.json", tls=tls)
     config = AgentConfig(node=NodeName("node2"), ipv4="192.0.2.2", nats=nats, enrolment_directory=proof)
@@ -147,7 +153,7 @@ async def test_certificate_is_reissued_only_if_expiring_or_corrupt(
     (own / "tls/tls.key").write_text("half")
     second = certificate(await issuer.enrol(own, "node1"))
     with monkeypatch.context() as aged:
-        aged.setattr("services.kubernetes.enrolment.certificates.LIFETIME", timedelta(days=1000))
+        aged.setattr("cilia.runtime.pki.renewal.RENEW_BEFORE", timedelta(days=500))
         third = certificate(await issuer.enrol(own, "node1"))
     assert len({first, second, third}) == 3
     await wait_until(lambda: issuer.lets_in(own / "tls"))
@@ -235,3 +241,22 @@ async def test_concurrent_certificate_issuers_converge_without_further_writes(
         for each in (credentials, policy):
             await wait_until(lambda each=each: other.lets_in(each))  # type: ignore[misc]
     assert set(api.get("Secret", f"{NAMESPACE}/cilia-trust")["data"]) == {"ca.crt"}
+
+
+async def test_issuer_renews_a_remote_clusters_certificate_until_it_is_replaced(
+    issuer: RunningIssuer, api: FakeApiServer, tmp_path: Path
+) -> None:
+    keys, now, west = unpack(api, "cilia-authority", tmp_path / "keys"), datetime.now(UTC), Principal(Role.PEER, "west")
+    authority = IssuedCert((keys / "cluster.crt").read_bytes(), (keys / "cluster.key").read_bytes())
+    held = issue(authority, west, (), now - timedelta(days=400)).certificate
+
+    async def renew() -> bytes:
+        with suppress(NotRenewed):
+            return await asyncio.to_thread(fetch_renewed, issuer.config.listen, held, keys / "cluster.crt")
+        return b""
+
+    assert expiry(choose_newer(held, await renew(), authority.certificate)) > now + timedelta(days=364)
+    (keys / peer_entry(west)).write_bytes(issue(authority, west, (), now).certificate)
+    data = {file.name: base64.b64encode(file.read_bytes()).decode() for file in keys.glob("*")}
+    api.apply({"kind": "Secret", "metadata": {"namespace": NAMESPACE, "name": "cilia-authority"}, "data": data})
+    await wait_while(renew)

@@ -1,6 +1,6 @@
 """Tests when the operator polls components for their certificates, with a fake clock."""
 
-from datetime import UTC, datetime
+from datetime import UTC, datetime, timedelta
 from pathlib import Path
 
 import pytest
@@ -8,9 +8,10 @@ import pytest
 from cilia.bus import Bus
 from cilia.bus.config import BusConfig
 from cilia.contracts.messages import OwnCertificate
+from cilia.contracts.principals import Principal, Role
 from cilia.runtime.errors import NoResponders, Unavailable
-from cilia.runtime.pki.authority import make_authority
-from services.operator.certificates import POLL_SECONDS, Certificates
+from cilia.runtime.pki.authority import issue, make_authority
+from services.operator.certificates import OVERDUE_POLL_SECONDS, POLL_SECONDS, Certificates
 from services.operator.config import Config
 from tests.unit.agent.scripted_bus import ScriptedBus
 
@@ -106,3 +107,25 @@ async def test_certificate_with_a_warning_is_polled_in_every_round(tmp_path: Pat
     cluster.is_up = True
     await cluster.known_after(3 * ROUND_SECONDS)
     assert cluster.questions == 3
+
+
+async def test_overdue_certificate_is_found_on_any_nats_server_until_it_is_renewed(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    now = datetime.now(UTC)
+    authority = make_authority("cilia test", now)
+    new, old = (issue(authority, Principal(Role.NATS), (), now - timedelta(days=days)) for days in (0, 190))
+    shown, cluster = {"nats://a": new, "nats://c": old}, Cluster(tmp_path)
+
+    async def handshake(_: Certificates, url: str) -> str:
+        if url not in shown:
+            raise ConnectionRefusedError
+        return shown[url].certificate.decode()
+
+    monkeypatch.setattr(Certificates, "_handshake", handshake)
+    monkeypatch.setattr(BusConfig, "current_urls", lambda _: ("nats://a", "nats://b", "nats://c"))
+    await cluster.known_after(ROUND_SECONDS)
+    assert cluster.certificates.overdue == {"nats"}
+    shown["nats://c"] = new
+    await cluster.known_after(OVERDUE_POLL_SECONDS + ROUND_SECONDS)
+    assert not cluster.certificates.overdue

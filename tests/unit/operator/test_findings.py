@@ -44,9 +44,12 @@ def test_unreadable_stored_policy_raises_warning() -> None:
 
 
 def test_expiring_and_expired_certificates_raise_warnings() -> None:
-    ends = {name: NOW + timedelta(days=days) for name, days in {"old": -1, "soon": 13, "new": 15}.items()}
-    found = certificate_warnings(ends, NOW, 14)
-    assert [(name, text.split()[2]) for name, text in found.items()] == [("old", "expired"), ("soon", "expires")]
+    left = {"old": -1, "soon": 13, "new": 15, "overdue": 170}
+    found = certificate_warnings(
+        {name: NOW + timedelta(days=days) for name, days in left.items()}, NOW, 14, {"overdue"}
+    )
+    verbs = {name: text.split()[2] for name, text in found.items()}
+    assert verbs == {"old": "expired", "soon": "expires", "overdue": "expires"}
 
 
 def test_operator_writes_only_changed_warnings_to_etcd() -> None:

@@ -1,9 +1,9 @@
-"""``cilia pki``: issues, rotates and revokes the TLS certificates in a cluster's PKI directory."""
+"""``cilia pki``: issues, renews, rotates and revokes the certificates in a PKI directory."""
 
 import argparse
 import asyncio
 import os
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
 from typing import Final
@@ -15,13 +15,17 @@ from cilia.cli.commands.arguments import Parsers, add_group, add_output, add_sec
 from cilia.cli.commands.kubernetes.authority import rotate_authority
 from cilia.cli.commands.kubernetes.choice import cluster_named, is_kubernetes
 from cilia.cli.commands.kubernetes.programs import programs_for
-from cilia.cli.commands.output import hint_if_slow, inform
+from cilia.cli.commands.output import hint_if_slow, inform, warn
 from cilia.cli.commands.session import from_environment
 from cilia.cli.localcluster.discovery import cluster_names, credentials_directory, find_cluster
+from cilia.contracts.installation import ISSUER_PORT
 from cilia.contracts.principals import Principal, Role
-from cilia.runtime.errors import Unavailable
+from cilia.runtime.diagnostics.logs import LogConfig, open_logs
+from cilia.runtime.errors import BadInput, Unavailable
+from cilia.runtime.pki.client import copied_certificates, renew_copy
 from cilia.runtime.pki.directory import PkiDirectory, read_principals
-from cilia.runtime.pki.errors import WrongPhase
+from cilia.runtime.pki.errors import NotRenewed, WrongPhase
+from cilia.runtime.pki.renewal import OVERDUE_BEFORE
 from cilia.store.kvstore import EtcdConfig
 from cilia.store.kvstore.users import enforce_permissions
 
@@ -44,6 +48,7 @@ def add_parser(commands: Parsers) -> None:
     """Add the command."""
     subcommands = add_group(commands, "pki")
     _add_issue_commands(subcommands)
+    _add_renewal_commands(subcommands)
     _add_maintenance_commands(subcommands)
 
 
@@ -77,11 +82,34 @@ def _add_issue_commands(subcommands: Parsers) -> None:
         )
 
 
+def _add_renewal_commands(group: Parsers) -> None:
+    serve = _command(
+        group,
+        "serve",
+        "run the issuer, which renews the certificates of a PKI directory and serves them to other machines",
+        "  cilia pki serve\n",
+        run_serve,
+    )
+    summary = "address at which machines ask for renewed certificates (default %(default)s)"
+    serve.add_argument("--listen", metavar="HOST:PORT", default=f":{ISSUER_PORT}", help=summary)
+    renew = _command(
+        group,
+        "renew",
+        "renew the certificates of this machine that are due, without changing their keys",
+        f"  cilia pki renew --directory /etc/cilia/pki --issuer 10.0.0.100:{ISSUER_PORT}\n",
+        run_renew,
+    )
+    summary = (
+        "address of 'cilia pki serve', unless the directory has the certificate authority (default: $CILIA_ISSUER)"
+    )
+    renew.add_argument("--issuer", metavar="HOST:PORT", help=summary)
+
+
 def _add_maintenance_commands(group: Parsers) -> None:
     rotate = _command(
         group,
         "rotate",
-        "renew all certificates, or replace the certificate authority in three steps",
+        "replace all keys and certificates, or replace the certificate authority in three steps",
         "  cilia pki rotate\n  cilia pki rotate --authority prepare\n",
         run_rotate,
     )
@@ -171,8 +199,44 @@ def run_issue(arguments: argparse.Namespace) -> None:
     inform(f"{directory.path}: {_describe_issued(wanted)}")
 
 
+def run_serve(arguments: argparse.Namespace) -> None:
+    """Run the issuer until it receives a stop signal."""
+    from cilia.runtime.pki.issuer import run_issuer  # aiohttp would slow down the other commands
+
+    open_logs(LogConfig(), "issuer")
+    asyncio.run(run_issuer(_open_directory(arguments), arguments.listen))
+
+
+def run_renew(arguments: argparse.Namespace) -> int:
+    """Renew the certificates that are due. The exit code is 1 if one cannot be renewed."""
+    directory, failures = _open_directory(arguments), list[str]()
+    if directory.has_authority:
+        with reloading_servers(directory, arguments.nats):
+            renewed = [*map(str, directory.renew(datetime.now(UTC), failures.append))]
+    else:
+        renewed = [*_renew_copies(directory.path, arguments.issuer or os.environ.get("CILIA_ISSUER"), failures.append)]
+    for failure in failures:
+        warn(failure)
+    if renewed or not failures:
+        inform(f"{directory.path}: {'renewed ' + ', '.join(renewed) if renewed else 'no certificate is due'}")
+    return int(bool(failures))
+
+
+def _renew_copies(directory: Path, issuer: str | None, report: Callable[[str], None]) -> Iterator[str]:
+    if not (files := [*copied_certificates(directory)]):
+        raise BadInput(str(directory), "has no certificates")
+    if not issuer:
+        raise BadInput("--issuer", f"required, because {directory} has no certificate authority")
+    for file in files:
+        try:
+            if renew_copy(issuer, file):
+                yield str(file.relative_to(directory))
+        except NotRenewed as error:
+            report(f"failed to renew {file}: {error}")
+
+
 def run_rotate(arguments: argparse.Namespace) -> None:
-    """Renew all certificates, or take one step in replacing the certificate authority.
+    """Replace all keys and certificates, or take one step in replacing the certificate authority.
 
     ``switch`` and ``retire`` are refused while a process still uses an outdated certificate.
     """
@@ -217,7 +281,7 @@ def run_revoke(arguments: argparse.Namespace) -> None:
 def run_status(arguments: argparse.Namespace) -> int:
     """Print all certificates and the actions that are due.
 
-    The exit code is 1 if a certificate expires within 30 days, or a process uses an outdated one.
+    The exit code is 1 if a certificate was not renewed in time, or a process uses an outdated one.
     """
     directory, now = _open_directory(arguments), datetime.now(UTC)
     ends = {f"authority ({phase})": end for phase, end in directory.authorities().items()}
@@ -229,14 +293,14 @@ def run_status(arguments: argparse.Namespace) -> int:
     rows = ((name, f"{end:%Y-%m-%d}", states[name] or "valid") for name, end in ends.items())
     columns = ("name", "expires", "state")
     arguments.output.listing(views, columns, rows, empty="no certificates; 'cilia pki init' creates them")
-    return int(bool(behind) or any(end - now < EXPIRY_WARNING for end in ends.values()))
+    return int(bool(behind) or any(end - now < OVERDUE_BEFORE for end in ends.values()))
 
 
 def _outdated_advice(directory: PkiDirectory, nats: str | None) -> dict[str, str]:
     """Return advice for each principal that still uses an outdated certificate."""
     found = {str(Role.NATS): OUTDATED} if nats_has_newest(directory, nats) is False else {}
     found |= {
-        str(each): f"does not have the newest certificate authority: {_renewal_hint(str(each))}"
+        str(each): f"does not have the newest certificate authority: 'cilia mesh rotate {each.name}' renews it"
         for each in directory.outdated_peers()
     }
     try:
@@ -255,15 +319,15 @@ def _outdated_advice(directory: PkiDirectory, nats: str | None) -> dict[str, str
 
 def _expiry_advice(name: str, left: timedelta) -> str:
     """Return the action that is due for a certificate with this remaining lifetime, if any."""
-    if left < EXPIRY_WARNING:
+    if left < OVERDUE_BEFORE:
         return f"{'expired' if left < timedelta() else f'expires in {left.days} days'}; {_renewal_hint(name)}"
     return _DUE_ACTIONS.get(name, "")
 
 
 def _renewal_hint(name: str) -> str:
-    role, _, cluster = name.partition(".")
-    rotation = "pki rotate --authority prepare" if name == "authority (current)" else "pki rotate"
-    return f"'cilia {f'mesh rotate {cluster}' if role == Role.PEER else rotation}' renews it"
+    if name.startswith("authority"):
+        return "'cilia pki rotate --authority prepare' renews it"
+    return "'cilia pki serve' renews it, but is not running or fails"
 
 
 def run_authorize(arguments: argparse.Namespace) -> None:

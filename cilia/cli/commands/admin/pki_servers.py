@@ -9,6 +9,7 @@ import ssl
 import time
 from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
+from datetime import UTC, datetime
 from typing import Final
 from urllib.parse import urlsplit
 
@@ -24,7 +25,9 @@ from cilia.contracts.replicas import PROCESS_CERTIFICATE
 from cilia.runtime.errors import Refused, Unavailable
 from cilia.runtime.net.netns import enter, inside
 from cilia.runtime.net.tls import CA_FILE, CERTIFICATE
+from cilia.runtime.pki.authority import expiry
 from cilia.runtime.pki.directory import CRL_FILE, PkiDirectory
+from cilia.runtime.pki.renewal import is_overdue, is_same_holder
 
 HANDSHAKE_SECONDS: Final = 3.0
 NATS_PORT: Final = 4222
@@ -64,14 +67,14 @@ def nats_has_newest(directory: PkiDirectory, nats: str | None) -> bool | None:
 
     Return None if it is unreachable. A stopped server loads everything when it starts.
     """
-    newest = (directory.of(Principal(Role.NATS)) / CERTIFICATE).read_text().split()
+    newest = (directory.of(Principal(Role.NATS)) / CERTIFICATE).read_text()
     if nats is None and _is_of_local_cluster(directory):
         local = find_cluster(directory.cluster)
         with inside(local.hub_path):
             shown = [_fetch_certificate(local.nats)]
     else:
         shown = [_fetch_certificate(url) for url in (nats or "").split(",") if url]
-    if any(certificate not in ([], newest) for certificate in shown):
+    if any(certificate and not _is_up_to_date(certificate, newest) for certificate in shown):
         return False
     return True if shown and all(shown) else None
 
@@ -107,20 +110,26 @@ async def compare_certificates(directory: PkiDirectory, nats: str | None) -> Map
                     reply = error
             if not isinstance(reply, OwnCertificate):
                 return None
-            return reply.pem == (directory.of(principal) / CERTIFICATE).read_text()
+            return _is_up_to_date(reply.pem, (directory.of(principal) / CERTIFICATE).read_text())
 
         responses = zip(requested, await asyncio.gather(*map(has_newest, requested)), strict=True)
         return {each: has for each, has in responses if has is not None or each.role not in OPTIONAL}
 
 
-def _fetch_certificate(url: str) -> list[str]:
-    """Return the lines of a server's PEM certificate, or an empty list if it is unreachable."""
+def _is_up_to_date(shown: str, newest: str) -> bool:
+    """Return True if a process has the newest key. Its machine has days to fetch a renewal."""
+    held, wanted = shown.encode(), newest.encode()
+    return is_same_holder(held, wanted) and (expiry(held) >= expiry(wanted) or not is_overdue(held, datetime.now(UTC)))
+
+
+def _fetch_certificate(url: str) -> str:
+    """Return a server's PEM certificate, or an empty string if it is unreachable."""
     server = urlsplit(url)
     try:
         address = (server.hostname or "", server.port or NATS_PORT)
-        return ssl.get_server_certificate(address, timeout=HANDSHAKE_SECONDS).split()
+        return ssl.get_server_certificate(address, timeout=HANDSHAKE_SECONDS)
     except OSError:
-        return []
+        return ""
 
 
 def _is_of_local_cluster(directory: PkiDirectory) -> bool:

@@ -92,7 +92,7 @@ def test_process_with_reused_pid_is_not_killed() -> None:
 def test_each_local_cluster_process_uses_its_own_certificate(tmp_path: Path) -> None:
     pki = PkiDirectory(tmp_path, "one")
     for name, (_, command) in commands(LAYOUT, NODES, 2, "", {}, {}, pki).items():
-        if name in ("etcd", "nats"):
+        if name in ("etcd", "nats", "issuer"):  # these are not clients
             continue
         kind, _, each = name.partition("/")
         principal = f"agent.{each}" if kind == "agent" else each.partition("-")[0]

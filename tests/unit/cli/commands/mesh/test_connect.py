@@ -156,9 +156,17 @@ def test_mesh_certificate_is_signed_with_ca_from_kubernetes_secret(mesh: Mesh) -
     data = {"cluster.crt": authority.certificate, "cluster.key": authority.key}
     secret = json.dumps({"data": {name: base64.b64encode(value).decode() for name, value in data.items()}})
     mesh.contexts.write_text('[west]\nkubernetes = "west"')
-    mesh.east.cluster.monkeypatch.setattr(Programs, "kubectl", lambda self, *_: {"west": secret}[self.context])
+    patches = []
+
+    def kubectl(programs: Programs, verb: str, *words: str) -> str:
+        if verb == "patch":
+            patches.append(base64.b64decode(json.loads(words[-1])["data"]["peer.east.crt"]))
+        return {"west": secret}[programs.context]
+
+    mesh.east.cluster.monkeypatch.setattr(Programs, "kubectl", kubectl)
     assert mesh.east.run("mesh", "connect", "west").code == 0
     assert held(mesh.east, "west").authority == key_id(authority.certificate)
+    assert [*map(read_certificate, patches)] == [held(mesh.east, "west")]  # the issuers renew only this one
 
 
 def test_mesh_ca_switch_is_refused_until_every_peer_trusts_new_ca(full: Mesh) -> None:
