@@ -164,6 +164,8 @@ class Endpoint(Row, frozen=True):
     """
     probe_ports: tuple[int, ...] | None = None
     """TCP ports of the kubelet's probes and hooks; None if an older release has written the row."""
+    twin_identity: Identity = Identity(0)
+    """While the pod moves between two identities, the other one. Rules by address match both."""
 
     @property
     def generation(self) -> tuple[str, int, str]:

@@ -118,7 +118,7 @@ class IdentityEndpoints:
         if before := self._open.pop(key.id, None):
             self._count_endpoint(_decode(before), -1)
         if row is not None:
-            self._open[key.id] = _encode(replace(row, node="", dns_names=(), membership=None))
+            self._open[key.id] = _encode(replace(row, node="", dns_names=(), membership=None, omitted_labels=None))
             self._count_endpoint(row, 1)
 
     def take(self, events: Iterable[EndpointEvent] = ()) -> Iterator[EndpointsChanged]:
@@ -138,5 +138,6 @@ class IdentityEndpoints:
         self._open_node, self._open = node, _unpack(packed) if packed else {}
 
     def _count_endpoint(self, row: Endpoint, step: int) -> None:
-        held = self._changed[row.identity] = self._held[row.identity]
-        held.count(row, step)
+        for identity in (row.identity, row.twin_identity) if row.twin_identity else (row.identity,):
+            held = self._changed[identity] = self._held[identity]
+            held.count(row, step)
