@@ -85,7 +85,7 @@ hostFirewall:
 policyDenyResponse: none
 
 # Drop all traffic of the pods whose policy does not fit into a node's BPF maps, until it fits. If
-# false, they keep their previous policy.
+# false, they lose withdrawn permissions and get no new ones.
 endpointLockdownOnMapOverflow: false
 
 # Networks from which Kubernetes allocates ClusterIPs. Cilia allocates no addresses in them. On
