@@ -1,13 +1,15 @@
 """Messages of the recovery after etcd has lost data (docs/internals/recovery.md).
 
 A *source* holds state that etcd only copies. Its name is ``kubernetes``, ``directory/<owner>``,
-``cluster/<name>`` or ``node/<name>``. Nodes keep their maps until every source is read again.
+``cluster/<name>`` or ``node/<name>``, or begins with ``applied`` for the objects that only users
+and backups have. Nodes keep their maps until every source is read again.
 """
 
 from typing import Final, NamedTuple, Self
 
 from cilia.contracts.calls import Call
 from cilia.contracts.ids import NodeName
+from cilia.contracts.kinds import KINDS
 from cilia.contracts.messages import Empty, Message, NodeMessage
 
 KUBERNETES: Final = "kubernetes"
@@ -15,11 +17,23 @@ APPLIED: Final = "applied"
 """The source of the policies that users applied directly: a backup, or the users' own files."""
 APPLIED_EGRESS: Final = "applied-egress"
 """The same for egress gateway policies, which another component stores."""
+APPLIED_SECRETS: Final = "applied-secrets"
+APPLIED_SERVICES: Final = "applied-services"
+"""The same for Services, and for all other kinds."""
+SECRET: Final = "Secret"
+"""The kind under which secrets are counted."""
+_OWN_SOURCES: Final = {"CiliumEgressGatewayPolicy": APPLIED_EGRESS, SECRET: APPLIED_SECRETS}
 DIRECTORY: Final = "directory/"
 CLUSTER: Final = "cluster/"
 NODE: Final = "node/"
 CHECKPOINT_HEADER: Final = "Cilia-Checkpoint"
 """Header of an agent's requests, with its :class:`Checkpoint`."""
+
+
+def source_of(kind: str) -> str:
+    """Return the source that stands for the objects of a kind that users applied directly."""
+    is_policy = kind in KINDS and KINDS[kind].owner == "policy"
+    return APPLIED if is_policy else _OWN_SOURCES.get(kind, APPLIED_SERVICES)
 
 
 class Checkpoint(NamedTuple):
@@ -51,7 +65,9 @@ class Sources(Message, frozen=True):
     """The cluster's sources, apart from nodes. Also the agent's call ``recovery-sources``."""
 
     names: tuple[str, ...] | None
-    """None during a recovery, when the list may be incomplete."""
+    """None during a recovery, when the list may be incomplete. The list also has the marks
+    ``stored/<kind>/<count>`` and ``used/<time>``, which agents keep and report like sources.
+    """
     start: str = ""
     """The latest start in the sender's etcd, by which an agent recognises an unverified list."""
     history: int = 0

@@ -3,6 +3,7 @@
 import asyncio
 import logging
 import sys
+import time
 from collections.abc import Awaitable, Callable, Iterable
 from contextlib import suppress
 from dataclasses import dataclass
@@ -34,13 +35,14 @@ from cilia.contracts.recovery import (
     NodeRecovery,
     SkipSources,
     Sources,
+    source_of,
 )
 from cilia.contracts.saved_state import UNSAVED
 from cilia.runtime.concurrency.notify import finishes_within
 from cilia.runtime.errors import Refused, Unavailable
 from cilia.store.kvstore import Etcd, OutOfSpace, Txn, put, unchanged
 from cilia.store.replica.barrier import Barrier, Recovering
-from cilia.store.replica.marks import Marks, Step
+from cilia.store.replica.marks import Marks, Step, is_note
 from cilia.store.replica.mirror import RESTORING_ROLES
 from services.ipam.cache import IpamCache, read_node
 from services.ipam.recovery_poll import NO_RESPONSE, RESPONSE_SECONDS, RecoveryPoller
@@ -114,15 +116,28 @@ class Coordinator:
                 if barrier.marks.is_before(Step.RELEASED):
                     await self._recover(barrier.marks.history)
                     reported = None
-                elif reported != barrier.marks.sources:
-                    if barrier.marks.has(Step.RELEASED) and not barrier.marks.was_used:
-                        await barrier.mark(barrier.marks.history, Step.USED)
-                    reported = barrier.marks.sources
-                    listed = Sources(reported, barrier.latest_start, barrier.marks.history)
-                    fanout = Fanout(self._bus, recovery.AGENT_RECOVERY_SOURCES, listed)
-                    await fanout.gather(sorted(self._cache.agents), RESPONSE_SECONDS)
+                elif reported != _names_for_agents(barrier.marks):
+                    if barrier.marks.has(Step.RELEASED):
+                        await self._mark_used()
+                    reported = await self._report_sources()
                 else:
                     await barrier.changed.wait()
+
+    async def _report_sources(self) -> tuple[str, ...]:
+        """Send the list to all agents. Counts change often, so they alone cause no quick repeat."""
+        barrier, marks, agents = self._barrier, self._barrier.marks, sorted(self._cache.agents)
+        names = _names_for_agents(marks)
+        listed = Sources(names, barrier.latest_start, marks.history)
+        await Fanout(self._bus, recovery.AGENT_RECOVERY_SOURCES, listed).gather(agents, RESPONSE_SECONDS)
+        urgent = barrier.changed.wait_until(lambda: barrier.is_recovering or barrier.marks.sources != marks.sources)
+        await finishes_within(len(agents) / POLLS_PER_SECOND, urgent)
+        return names
+
+    async def _mark_used(self) -> None:
+        marks = self._barrier.marks
+        if not marks.is_original:
+            first_use = int(time.time()) if marks.first_use is None else marks.first_use
+            await self._barrier.mark(marks.history, Step.USED, str(first_use))
 
     async def _recover(self, history: int) -> None:
         barrier, clock, roll_call = self._barrier, asyncio.get_running_loop().time, RecoveryPoller(self._bus, history)
@@ -145,7 +160,7 @@ class Coordinator:
 
     async def _has_all_nodes(self, marks: Marks, roll_call: RecoveryPoller) -> bool:
         """Poll the agents even if the rows were written back, as that replica may have lagged."""
-        known = {*self._cache.agents, *self._callers}
+        known = {*self._cache.agents, *self._callers, *map(NodeName, filter(is_label, marks.names_of(Step.WITNESS)))}
         pending = {NODE + node: reason for node, reason in (await roll_call.poll(known)).items()}
         if _is_rewritten(marks):
             pending = {name: reason for name, reason in pending.items() if reason != NO_RESPONSE}
@@ -181,8 +196,9 @@ class Coordinator:
     async def _expect_sources(self, sources: Iterable[str]) -> None:
         marks = self._barrier.marks
         for name in sorted(set(sources).difference(marks.sources)):
-            if not marks.has(Step.RETIRED, name):
-                await self._barrier.mark(marks.history, Step.AWAITED, name)
+            step, unless = (Step.REMEMBERED, Step.REMEMBERED) if is_note(name) else (Step.AWAITED, Step.RETIRED)
+            if not marks.has(unless, name):
+                await self._barrier.mark(marks.history, step, name)
 
     async def _advance(self, marks: Marks) -> None:
         unread = self._unread_sources(marks)
@@ -199,9 +215,10 @@ class Coordinator:
 
     def _unread_sources(self, marks: Marks) -> dict[str, str]:
         applied = APPLIED, APPLIED_EGRESS
-        stored = (*applied, DIRECTORY) if self._barrier.has_saved_state else applied if marks.was_used else ()
+        stored = (*applied, DIRECTORY) if self._barrier.has_saved_state else applied if marks.is_original else ()
         kinds = {name: "".join(name.partition("/")[:2]) for name in marks.sources if marks.is_before(Step.READ, name)}
-        return {name: _REASONS.get(kind, "it has not been read") for name, kind in kinds.items() if kind not in stored}
+        found = {name: _REASONS.get(kind, "it has not been read") for name, kind in kinds.items() if kind not in stored}
+        return found if stored else found | _describe_missing(marks)
 
     def _check_registration(self, request: RegisterNode) -> None:
         """Keep a node from losing a block, or taking that of a node that has yet to register."""
@@ -216,10 +233,10 @@ class Coordinator:
                 raise Unavailable(f"the pool of block {cidr}", "etcd has lost it; apply its CiliumPodIPPool again")
 
     async def _list(self, _: ListSources) -> Sources:
-        if not (self._barrier.is_recovering or self._barrier.marks.was_used):
+        if not self._barrier.is_recovering:
             with suppress(OutOfSpace):
-                await self._barrier.mark(self._barrier.marks.history, Step.USED)
-        return Sources(None if self._barrier.is_recovering else self._barrier.marks.sources)
+                await self._mark_used()
+        return Sources(None if self._barrier.is_recovering else _names_for_agents(self._barrier.marks))
 
     async def _skip(self, request: SkipSources) -> Empty:
         marks = self._barrier.marks
@@ -232,6 +249,23 @@ class Coordinator:
             await self._barrier.mark(marks.history, Step.RETIRED, name)
             log.warning("an admin has declared that the source %s is gone", name)
         return Empty()
+
+
+def _names_for_agents(marks: Marks) -> tuple[str, ...]:
+    return tuple(sorted((*marks.sources, *marks.notes)))
+
+
+def _describe_missing(marks: Marks) -> dict[str, str]:
+    """Return the sources of the applied objects that etcd still lacks, each with the reason."""
+    missing: dict[str, list[str]] = {}
+    for kind, stored, previous in marks.list_missing():
+        if marks.is_before(Step.RETIRED, source := source_of(kind)):
+            missing.setdefault(source, []).append(f"{kind} ({previous - stored:,} of {previous:,})")
+    return {
+        source: f"etcd lacks objects that were applied with cilia: {', '.join(kinds)}; "
+        "apply them again, or restore a backup"
+        for source, kinds in missing.items()
+    }
 
 
 def _is_rewritten(marks: Marks) -> bool:

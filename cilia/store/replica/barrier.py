@@ -6,7 +6,9 @@ to withhold snapshots until the recovery is complete (docs/internals/recovery.md
 
 import asyncio
 import logging
+from collections.abc import Mapping
 from contextlib import aclosing
+from functools import partial
 from typing import Final
 
 from nats.aio.msg import Msg
@@ -16,7 +18,7 @@ from cilia.contracts.keys import Keys
 from cilia.contracts.recovery import CHECKPOINT_HEADER, Checkpoint
 from cilia.runtime.concurrency.notify import Broadcast
 from cilia.runtime.errors import Unavailable
-from cilia.store.kvstore import Changes, Compacted, Etcd, Event, Reset, Restored, Txn, unchanged_prefix
+from cilia.store.kvstore import Changes, Compacted, Etcd, Event, Reset, Restored, Txn, delete, put, unchanged_prefix
 from cilia.store.replica.marks import MAX_STARTS, Marks, Step, mark_key, put_mark, start_id
 
 log = logging.getLogger(__name__)
@@ -150,6 +152,22 @@ class Barrier:
         if not (self.marks.history == history and self.marks.has(Step.READ, source) and source in self.marks.sources):
             await self.mark(history, Step.READ, source)
 
+    async def mark_counts(self, history: int, counts: Mapping[str, int]) -> None:
+        """Replace this component's marks ``stored``, unless etcd has them already.
+
+        Raises:
+            Unavailable: The marks may not have been written.
+        """
+        prefix, value = mark_key(self._keys, self._service, Step.STORED) + "/", str(history).encode()
+        wanted = {f"{prefix}{kind}/{count}" for kind, count in counts.items()}
+        stored = {key: each.value for key, each in self.marks.records.items() if key.startswith(prefix)}
+        writes = [put(key, value) for key in sorted(wanted) if stored.get(key) != value]
+        writes += map(delete, sorted(stored.keys() - wanted))
+        if history != self._etcd.history:
+            raise Recovering
+        if writes:
+            await self._etcd.txn(Txn((), writes))
+
     async def verify(self, request: Msg) -> None:
         """Check that etcd has the checkpoint of a request. If it does not, begin a recovery.
 
@@ -165,8 +183,10 @@ class Barrier:
         if not marks.history == history_of(now) == self._received.history:
             raise Recovering
         if not await self._has_checkpoint(checkpoint, marks, now):
-            held = put_mark(keys, self._service, history_of(checkpoint.revision) + 1, Step.HELD)
-            if (await self._etcd.txn(Txn((unchanged_prefix(keys.histories, now),), (held,)))).succeeded:
+            mark = partial(put_mark, keys, self._service, history_of(checkpoint.revision) + 1)
+            node = request.reply.removeprefix(_AGENT_INBOXES).partition(".")[0]
+            writes = (mark(Step.HELD), mark(Step.WITNESS, node))
+            if (await self._etcd.txn(Txn((unchanged_prefix(keys.histories, now),), writes))).succeeded:
                 log.error("etcd has lost revision %d, which %s has seen", checkpoint.revision, request.reply)
             raise Recovering
 

@@ -287,8 +287,9 @@ class Mirror:
         is_outdated = self._is_outdated or self._has_missed_a_history
         if has_rewritten and not is_outdated and not known.is_before(Step.REWRITTEN, service):
             writes.append(mark(Step.REWRITTEN, service))
-        for source in known.sources if service == Role.IPAM else ():
-            await self._etcd.txn(Txn((), (mark(Step.HELD), mark(Step.AWAITED, source))))
+        for step, names in ((Step.AWAITED, known.sources), (Step.REMEMBERED, known.notes)):
+            for name in names if service == Role.IPAM else ():
+                await self._etcd.txn(Txn((), (mark(Step.HELD), mark(step, name))))
         await self._etcd.txn(Txn((), writes))
         await self.barrier.delete_old_starts()
 

@@ -5,7 +5,6 @@ changes, so that all replicas publish the same conditions. It is idle without po
 """
 
 import asyncio
-import logging
 import time
 from collections.abc import Collection, Iterable
 from functools import partial
@@ -17,15 +16,11 @@ from cilia.bus import Bus
 from cilia.bus.rpc.fanout import Fanout
 from cilia.bus.rpc.node_poll import collect_responses
 from cilia.contracts.egress import AGENT_EGRESS, AskEgress, EgressPolicy, EgressStatus
-from cilia.contracts.ids import NodeName, history_of
+from cilia.contracts.ids import NodeName
 from cilia.contracts.loadbalancer import ServicesInForce
 from cilia.contracts.names import display_key
-from cilia.contracts.recovery import APPLIED_EGRESS
 from cilia.runtime.concurrency.notify import finishes_within
 from cilia.runtime.concurrency.time_slice import TimeSlice, run_sliced
-from cilia.runtime.errors import Unavailable
-from cilia.store.kvstore import KvstoreError
-from cilia.store.replica.marks import Step
 from services.loadbalancer.egress.admission import describe_filtered_labels
 from services.loadbalancer.egress.conditions import (
     AGENT_DISABLED,
@@ -39,8 +34,6 @@ from services.loadbalancer.egress.conditions import (
 from services.loadbalancer.egress.derivation import KEY_PREFIX, EgressTables, PolicyReport, egress_spec
 from services.loadbalancer.feature import Feature, FeatureWait
 from services.loadbalancer.state.pods import labels_of
-
-log = logging.getLogger(__name__)
 
 ROUND_SECONDS, POLL_SECONDS = 3.0, 0.25
 RESPONSE_SECONDS: Final = 2.0
@@ -58,7 +51,7 @@ async def _ask_gateways(bus: Bus, policies: Iterable[EgressPolicy], request: Ask
 
 
 class EgressChecks:
-    """Keeps the policies' reports up to date, and the mark that a recovery waits for."""
+    """Keeps the policies' reports up to date."""
 
     def __init__(self, feature: Feature[EgressTables]) -> None:
         self._feature, self._informer = feature, feature.informer
@@ -72,40 +65,16 @@ class EgressChecks:
         informer = self._informer
         await informer.ready.wait()
         while True:
-            await informer.progressed.wait_until(self._has_work)
-            if not (await self._mark_source() and (informer.barrier.is_recovering or await self._check())):
+            await informer.progressed.wait_until(
+                lambda: bool(self._feature.tables.rows or self._feature.tables.reports)
+            )
+            if not (informer.barrier.is_recovering or await self._check()):
                 await asyncio.sleep(ROUND_SECONDS)
             gateways = sum(len(group.nodes) for policy in self._rows.values() for group in policy.groups)
             await asyncio.sleep(POLL_SECONDS + gateways * SECONDS_PER_GATEWAY)
             if not (self._pending_since or informer.barrier.is_recovering):
                 changed = informer.progressed.wait_until(lambda: self._feature.tables.rows != self._rows)
                 await finishes_within(ROUND_SECONDS, changed)
-
-    def _has_work(self) -> bool:
-        tables = self._feature.tables
-        return bool(tables.rows or tables.reports) or APPLIED_EGRESS in self._informer.barrier.marks.sources
-
-    async def _mark_source(self) -> bool:
-        """Keep an empty etcd from the nodes while only a user can bring the policies back.
-
-        Returns:
-            False if etcd has failed.
-        """
-        cache, barrier = self._informer.cache, self._informer.barrier
-        async with self._informer.turn:
-            history = history_of(self._informer.revision)
-            specs = [egress_spec(cache.catalog.objects.get(KEY_PREFIX + name)) for name in self._feature.tables.rows]
-        if history != barrier.marks.history:
-            return True
-        try:
-            if any(not (spec and spec.is_imported) for spec in specs):
-                await barrier.mark_read(history, APPLIED_EGRESS)
-            elif APPLIED_EGRESS in barrier.marks.sources and not barrier.is_recovering:
-                await barrier.mark(history, Step.RETIRED, APPLIED_EGRESS)
-        except (KvstoreError, Unavailable) as error:
-            log.warning("failed to record that users have applied egress gateway policies, will retry: %s", error)
-            return False
-        return True
 
     async def _check(self) -> bool:
         """Update the reports. Return False if etcd has failed."""

@@ -5,10 +5,8 @@ backup or the user can bring the latter back. An empty etcd must therefore not r
 before one of them has.
 """
 
-import asyncio
-import logging
-from collections.abc import Awaitable, Callable
-from typing import Final
+from collections import Counter
+from collections.abc import Awaitable, Callable, Mapping
 
 from msgspec.structs import replace
 
@@ -16,51 +14,27 @@ from cilia.contracts.ids import history_of
 from cilia.contracts.origins import is_imported
 from cilia.contracts.policies import PoliciesChanged, SyncPolicies
 from cilia.contracts.recovery import APPLIED, DIRECTORY
-from cilia.runtime.concurrency.notify import Broadcast
-from cilia.runtime.errors import Unavailable
-from cilia.store.kvstore.errors import KvstoreError
+from cilia.store.replica import applied
 from cilia.store.replica.barrier import Barrier, Recovering
 from cilia.store.replica.marks import Step
 from services.policy.changes.broken_files import broken_files_of
 from services.policy.resolution.informer import PolicyInformer
 
-log = logging.getLogger(__name__)
 
-DELAY_SECONDS: Final = 0.25
+async def report_applied(informer: PolicyInformer, count_secrets: applied.CountApplied | None = None) -> None:
+    """Keep the counts of the directly applied policies and secrets current, on the leader."""
+    barrier, policies = informer.mirror.barrier, Counter[str]()
+    counted: object = None
 
+    async def count() -> Mapping[str, int]:
+        nonlocal counted, policies
+        sources = barrier.marks.sources
+        if (version := (informer.ledger.start_revision, informer.ledger.newest, sources)) != counted:
+            rows = (each.row for each in informer.stored.values() if not is_imported(each.row.author))
+            counted, policies = version, Counter(row.kind for row in rows if DIRECTORY + row.owner not in sources)
+        return {**policies, **(await count_secrets() if count_secrets else {})}
 
-async def report_applied(informer: PolicyInformer) -> None:
-    """Keep the mark of the directly applied policies current, on the leader."""
-    await informer.ready.wait()
-    barrier = informer.mirror.barrier
-    async with asyncio.TaskGroup() as group:
-        group.create_task(_keep_mark_current(informer, barrier.changed, lambda: barrier.marks))
-        group.create_task(_keep_mark_current(informer, informer.progressed, lambda: informer.ledger.newest))
-
-
-async def _keep_mark_current(informer: PolicyInformer, changed: Broadcast, version: Callable[[], object]) -> None:
-    while True:
-        seen = version()
-        try:
-            await _update_mark(informer)
-        except (KvstoreError, Unavailable) as error:
-            log.info("failed to record whether any policies were applied directly, will retry: %s", error)
-            seen = None
-        await asyncio.sleep(DELAY_SECONDS)
-        while version() == seen:
-            await changed.wait()
-
-
-async def _update_mark(informer: PolicyInformer) -> None:
-    barrier = informer.mirror.barrier
-    marks = barrier.marks
-    if barrier.is_before(Step.REGISTERED):  # the watched directories are not all known yet
-        return
-    rows = (each.row for each in informer.stored.values())
-    if any(not is_imported(row.author) and DIRECTORY + row.owner not in marks.sources for row in rows):
-        await barrier.mark_read(marks.history, APPLIED)
-    elif APPLIED in marks.sources and not barrier.is_recovering:
-        await barrier.mark(marks.history, Step.RETIRED, APPLIED)
+    await applied.report_applied(informer, barrier, count, APPLIED)
 
 
 async def sync_source(

@@ -23,6 +23,7 @@ from cilia.contracts.messages import Problem, ProblemCode
 from cilia.contracts.names import suggest
 from cilia.contracts.origins import is_imported
 from cilia.contracts.policies import ChangeAction
+from cilia.contracts.recovery import SECRET
 from cilia.contracts.secrets import (
     MAX_LISTED_USERS,
     MAX_SECRET_BYTES,
@@ -98,6 +99,11 @@ class SecretRequests:
     async def check_for_gateways(self) -> None:
         """Tell the loadbalancer whether gateways' secrets are usable, until cancelled."""
         await record_checks(self._informer, self._store, self._send_beacon)
+
+    async def count_applied(self) -> dict[str, int]:
+        """Return the number of secrets that users have stored, if there are any, by its kind."""
+        count = sum(not is_imported(row.author) for row in (await self._store.read()).rows.values())
+        return {SECRET: count} if count else {}
 
     async def check_policies(self, policies: Sequence[Policy]) -> dict[str, tuple[str, ...]]:
         """Return warnings about the missing secrets of some policies, by policy key."""

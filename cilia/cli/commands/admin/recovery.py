@@ -16,7 +16,8 @@ def add_parser(commands: Parsers) -> None:
         "skip",
         with_session(skip_sources),
         "stop waiting for a source that is gone; nodes then drop what etcd lacks of it",
-        "  cilia recovery skip node/node3\n  cilia recovery skip directory//etc/cilia/policies\n",
+        "  cilia recovery skip node/node3\n  cilia recovery skip applied-services\n"
+        "  cilia recovery skip directory//etc/cilia/policies\n",
     )
     parser.add_argument("sources", nargs="+", metavar="SOURCE", help="a source, as 'cilia status' names it")
 
