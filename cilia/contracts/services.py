@@ -119,7 +119,7 @@ class Balancing(Row, frozen=True):
     affinity_seconds: int = 0
     """Session affinity timeout, counted from the client's latest new flow; 0 turns affinity off."""
     source_ranges: tuple[str, ...] = ()
-    """External networks that may use the LoadBalancer and external addresses; empty means all."""
+    """The networks of the external clients that may use the Service; empty means all."""
     denies_ranges: bool = False
     """The source ranges are a deny list instead of an allow list."""
     internal_local: bool = False
@@ -195,6 +195,12 @@ class Service(Row, frozen=True):
     """The ``external_ips`` at which port 53 serves only clients outside the cluster."""
     offers_cluster_ips: bool = False
     """Some BGP advertisement lists ``ClusterIP``, so the row has the labels for its selector."""
+    outside_ips: tuple[str, ...] = ()
+    """The external and LoadBalancer addresses that serve only clients outside the cluster."""
+    guards_node_ports: bool = False
+    """The source ranges also apply to the NodePorts and host ports, because no third-party load
+    balancer sends its own traffic there.
+    """
 
     @property
     def is_on_nodes(self) -> bool:
@@ -206,9 +212,14 @@ class Service(Row, frozen=True):
         """The LoadBalancer addresses that only Services use."""
         return () if self.is_on_nodes else self.balancer_ips
 
+    @property
+    def reserved_ips(self) -> tuple[str, ...]:
+        """The addresses at whose unused ports nodes drop the traffic of pods."""
+        return self.cluster_ips + tuple(each for each in self.exclusive_ips if each not in self.outside_ips)
+
     def is_outside_only(self, address: str, port: int) -> bool:
         """Return True if nodes do not translate an address and port for pods and for themselves."""
-        return port == _DNS_PORT and address in self.outside_dns_ips
+        return address in self.outside_ips or (port == _DNS_PORT and address in self.outside_dns_ips)
 
 
 class BackendKey(Row, frozen=True):

@@ -3,20 +3,26 @@
 Like ``cilia-kubernetes``, it removes the unsupported parts and then parses the rest.
 """
 
-from collections.abc import Iterator, Sequence
-from typing import Final
+from collections.abc import Iterator, Mapping, Sequence
+from typing import Any, Final
 
-from cilia.contracts.migration import Support
-from cilia.contracts.service_objects import ServiceSpec
+from msgspec.structs import replace
+
+from cilia.contracts.migration import MigrationFinding, Support
+from cilia.contracts.service_objects import PoolSpec, ServiceSpec
 from cilia.contracts.services import NODE_CLASS
 from cilia.manifests.documents import Field, Value
 from cilia.migration.annotations import Result
-from cilia.migration.fields import child, list_at, mapping_at, text_at, values_at
+from cilia.migration.fields import child, list_at, mapping_at, source_of, subject_of, text_at, values_at
 from cilia.migration.parsed import parse_valid
+from cilia.migration.workloads import settings_in
+from cilia.model.allocation.capture import describe_ungranted, find_ungranted
+from cilia.model.allocation.catalog import BalancerPool
 from cilia.model.balancing.annotations import RANGES, used_annotations
 from cilia.model.balancing.parse import parse_object
-from cilia.model.balancing.services import CILIA_LB_CLASSES
+from cilia.model.balancing.services import CILIA_LB_CLASSES, guards_node_ports
 from cilia.model.policy.language.warnings import is_cilium_annotation
+from cilia.runtime.net.spans import Span
 
 _OTHER_PROXY: Final = "service.kubernetes.io/service-proxy-name"
 
@@ -44,9 +50,22 @@ def check_service(at: Field) -> Iterator[Result]:
             yield Support.UNSUPPORTED, f"the annotation {key} has no effect", given[key]
         elif key not in used:
             yield Support.UNCHANGED, f"the annotation {key} has no effect here, as in Cilium", given[key]
-    _parse_served(at, "default")
+    spec = _parse_served(at, "default")
+    if spec and guards_node_ports(spec) and spec.allocates_node_ports:
+        text = "its source ranges also guard its NodePorts, unless a third-party load balancer gives it its address"
+        yield Support.DIFFERENT, text, at
     for key in sorted(used):
         yield Support.UNCHANGED, f"the annotation {key} is supported", given[key]
+
+
+def check_external_ips(objects: Sequence[Field], values: Mapping[str, Any]) -> Iterator[MigrationFinding]:
+    """Yield a finding for each Service with external IPs that will not serve pods and nodes."""
+    specs = (each.spec for _, each in parse_valid(objects, (PoolSpec.kind,), parse_object))
+    pools = [BalancerPool.of(each) for each in specs if isinstance(each, PoolSpec)]
+    listed = [*map(Span.of, settings_in(values, "loadbalancer").get("external_networks", ()))]
+    for at, spec in list_services(objects):
+        if addresses := find_ungranted(replace(spec, is_imported=True), pools, listed):
+            yield MigrationFinding(Support.DIFFERENT, subject_of(at), describe_ungranted(addresses), source_of(at))
 
 
 def list_services(objects: Sequence[Field]) -> list[tuple[Field, ServiceSpec]]:

@@ -13,6 +13,8 @@ BALANCER_NETWORKS: Final = ("203.0.113.0/25", "2001:db8:80::/113")
 EXTERNAL_IPS: Final = ("203.0.113.200", "2001:db8:80::f000")
 PUBLIC_NETWORKS: Final = ("203.0.113.0/24", "2001:db8:80::/112")
 """Networks of both the LoadBalancer and the external addresses."""
+ANY_EXTERNAL_IP: Final = (("external-networks", "0.0.0.0/0,::/0"),)
+"""Settings of the loadbalancer with which every external IP serves pods and nodes."""
 
 
 def service(name: str = "web", annotations: Mapping[str, str] | None = None, **spec: Any) -> Manifest:

@@ -12,10 +12,12 @@ from typing import Any, NoReturn
 
 from cilia.contracts.history import LOADBALANCER_HISTORY
 from cilia.contracts.realisation import LOADBALANCER_WAIT
+from cilia.contracts.recovery import APPLIED_EGRESS
 from cilia.model.allocation.entry_counts import MAPS
 from cilia.runtime.diagnostics.metrics import Metrics
 from cilia.runtime.process.epochs import per_epoch
 from cilia.runtime.process.lifecycle import run_service
+from cilia.store.replica.applied import report_applied
 from cilia.store.replica.history import History
 from cilia.store.replica.resources import open_resources
 from cilia.store.replica.service import Replica
@@ -45,7 +47,7 @@ async def run(config: Config) -> None:
     """Run the component until it is stopped."""
     keys = LoadBalancerKeys(config.cluster)
     async with open_resources("loadbalancer", config) as resources:
-        informer = Informer(resources.bus, resources.etcd, keys, resources.mirror)
+        informer = Informer(resources.bus, resources.etcd, keys, resources.mirror, config.external_networks)
         store, history = Store(informer), History(resources.etcd, keys.service_revisions)
         features = open_features(config, informer, store)
         waiter = Waiter(informer, features)
@@ -66,6 +68,7 @@ async def run(config: Config) -> None:
             },
             leader_loops={
                 "upkeep": Maintenance(config, informer, store).run,
+                "applied": partial(report_applied, informer, informer.barrier, informer.count_applied, APPLIED_EGRESS),
                 **{name: loop for each in features for name, loop in each.leader_loops.items()},
                 "watches": WatchServer(resources, *make_views(informer)).run,
             },

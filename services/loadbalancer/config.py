@@ -3,7 +3,7 @@
 from ipaddress import ip_network
 
 from cilia.contracts.services import NodeIpam
-from cilia.model.allocation.networks import ALL_NETWORKS, CLUSTER_NETWORKS, RESERVED_PORTS, NetworkSettings
+from cilia.model.allocation.networks import CLUSTER_NETWORKS, RESERVED_PORTS, NetworkSettings
 from cilia.runtime.errors import check_setting
 from cilia.store.replica.config import ReplicaConfig
 from services.loadbalancer.gateways.settings import GatewayConfig, IngressConfig
@@ -22,8 +22,11 @@ class Config(ReplicaConfig, frozen=True, kw_only=True):
     """Networks from which Kubernetes allocates ClusterIPs. Cilia allows no pool, external IP or
     ClusterIP of its own there.
     """
-    external_networks: tuple[str, ...] = ALL_NETWORKS
-    """Networks in which Services may have external IPs."""
+    external_networks: tuple[str, ...] = ()
+    """Networks in which external IPs also serve pods and nodes. If it is set, all other external
+    IPs and third-party LoadBalancer addresses are rejected. If it is empty, an external IP that is
+    in no LoadBalancer pool serves only clients outside the cluster.
+    """
     redirect_networks: tuple[str, ...] = ()
     """Networks in which the ``addressMatcher`` of a local redirect policy may take addresses. If
     empty, only policies with a ``serviceMatcher`` are accepted.

@@ -50,10 +50,12 @@ class Informer(BaseInformer):
 
     subject = Role.LOADBALANCER
 
-    def __init__(self, bus: Bus, etcd: Etcd, keys: LoadBalancerKeys, mirror: Mirror) -> None:
+    def __init__(
+        self, bus: Bus, etcd: Etcd, keys: LoadBalancerKeys, mirror: Mirror, external_networks: tuple[str, ...] = ()
+    ) -> None:
         super().__init__()
         self.bus, self.etcd, self.keys, self._mirror = bus, etcd, keys, mirror
-        self.cache, self.barrier = Cache(keys), mirror.barrier
+        self.cache, self.barrier = Cache(keys, external_networks), mirror.barrier
         self.publishers: tuple[TablePublisher[Any, Any], ...] = (
             TablePublisher(bus, SERVICES),
             ChurnPublisher(bus, BACKENDS),
@@ -79,6 +81,11 @@ class Informer(BaseInformer):
         if not is_watched or self.revision < now:
             await self.reach_in_time(await self.etcd.put(self.keys.progress(Role.LOADBALANCER), b""))
         return self.revision
+
+    async def count_applied(self) -> dict[str, int]:
+        """Return the number of objects that users have applied, for each kind that has any."""
+        async with self.turn:
+            return +self.cache.applied
 
     async def store_records(self, subject: str, writes: Mapping[str, bytes | None]) -> bool:
         """Store or delete (None) the leader's findings. Return False if that must be repeated.

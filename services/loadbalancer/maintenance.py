@@ -1,7 +1,8 @@
 """Background maintenance of Services, on the leader of the loadbalancer component.
 
 It retries the allocation for Services that still lack an address, and updates the Services that
-have the addresses of nodes. It also deletes the state overrides of backends that no longer exist.
+have the addresses of nodes. It also deletes the state overrides of backends that no longer exist,
+and stores the setting ``external_networks``.
 Concurrent runs are safe, because a write succeeds only if the data that it is based on is
 unchanged.
 """
@@ -13,10 +14,13 @@ from functools import partial
 from itertools import count
 from typing import Final
 
+from msgspec.json import encode
+
 from cilia.contracts.history import PolicyRevision
 from cilia.runtime.concurrency.lease_timing import wait_for_tick
 from cilia.runtime.concurrency.time_slice import run_sliced
 from cilia.runtime.errors import Refused
+from cilia.runtime.net.spans import Span
 from cilia.store.kvstore import KvstoreError, Txn, delete, unchanged
 from services.loadbalancer.changes.marks import find_orphans
 from services.loadbalancer.changes.plan import plan_objects
@@ -45,6 +49,9 @@ class Maintenance:
         cache, tried = self.informer.cache, None
         for number in count():
             await self.informer.barrier.wait_for()  # until then, etcd may lack backends and allocations
+            if cache.stored_networks != tuple(map(Span.of, self.config.external_networks)):
+                setting = {self.informer.keys.external_networks: encode(self.config.external_networks)}
+                await self.informer.store_records("the setting external_networks", setting)
             try:
                 await self._delete_orphan_overrides()
                 pending, on_nodes = bool(cache.catalog.pending), bool(cache.catalog.on_nodes)

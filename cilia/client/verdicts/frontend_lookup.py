@@ -108,7 +108,7 @@ def _find_by_address(
 
 def _without_frontend(services: Mapping[str, Service], target: Target) -> Target | None:
     for name, row in services.items():
-        if target.address in (*row.cluster_ips, *row.exclusive_ips):
+        if target.address in row.reserved_ips:
             return target._replace(reserved_by=name)
     is_redirected = any(each.address == target.address for row in services.values() for each in row.redirects)
     return target if is_redirected else None

@@ -19,7 +19,7 @@ class NetworkSettings(NamedTuple):
 
     cluster_networks: tuple[str, ...] = CLUSTER_NETWORKS
     kubernetes_networks: tuple[str, ...] = ()
-    external_networks: tuple[str, ...] = ALL_NETWORKS
+    external_networks: tuple[str, ...] = ()
     redirect_networks: tuple[str, ...] = ()
     reserved_ports: tuple[int, ...] = ()
     node_ipam: NodeIpam = NodeIpam.DISABLED
@@ -53,6 +53,7 @@ class Networks:
 
     Attributes:
         cluster: The ClusterIP range of each IP family that pods use.
+        external: The networks of the addresses that Services may bring along.
         node_at: Returns the node that has an address, or the empty string.
     """
 
@@ -60,7 +61,7 @@ class Networks:
         self, config: NetworkSettings, pod_pools: Mapping[str, PodPool], node_at: Callable[[str], str]
     ) -> None:
         self._pod_pools, self.node_at = pod_pools, node_at
-        self.external = tuple(map(Span.of, config.external_networks))
+        self.external = tuple(map(Span.of, config.external_networks or ALL_NETWORKS))
         self.redirectable = tuple(map(Span.of, config.redirect_networks))
         self.reserved_ports, self.node_ipam = config.reserved_ports, config.node_ipam
         self._of_kubernetes = tuple(map(Span.of, config.kubernetes_networks))

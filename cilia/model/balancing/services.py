@@ -36,6 +36,8 @@ MAX_PUBLIC_PORTS: Final = 32_768
 """Maximum product of a Service's ports and its external and LoadBalancer addresses. Each pair takes
 two entries of cilia_frontends, and one Service may fill a quarter of that map.
 """
+WITHHELD_CLASS: Final = "cilia.io/withheld"
+"""The ``loadBalancerClass`` with which a Kubernetes Service is imported to get no address."""
 CILIA_LB_CLASSES: Final = (L2_CLASS, BGP_CLASS)
 """Values of ``loadBalancerClass`` whose Services get addresses from pools, as in Cilium."""
 _TYPES: Final = {each.value: each for each in ServiceType}
@@ -98,6 +100,14 @@ def _read_cluster_ips(spec: Mapping) -> list[Field]:
     if given and given[0].value != first.value:
         given[0].refuse("must be the same as spec.clusterIP")
     return given or [first]
+
+
+def guards_node_ports(spec: ServiceSpec) -> bool:
+    """Return True if a Service has source ranges that apply to its NodePorts and host ports.
+
+    A third-party load balancer sends its health checks, and often all traffic, from own addresses.
+    """
+    return bool(spec.balancing.source_ranges) and spec.balancer_class in ("", NODE_CLASS, WITHHELD_CLASS)
 
 
 def read_service(body: Mapping, name: str, namespace: str) -> ServiceSpec:

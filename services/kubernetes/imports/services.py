@@ -16,9 +16,10 @@ from cilia.contracts.announcements import DEFAULT_CLASS
 from cilia.contracts.gateways import GATEWAY_ANNOTATION
 from cilia.contracts.services import NODE_CLASS, Algorithm, Forwarding, NodeIpam, ServiceType
 from cilia.manifests.objects import write_json
+from cilia.model.allocation.networks import ALL_NETWORKS
 from cilia.model.balancing import annotations as names
 from cilia.model.balancing.addresses import FAMILIES, family_of
-from cilia.model.balancing.services import CILIA_LB_CLASSES
+from cilia.model.balancing.services import CILIA_LB_CLASSES, WITHHELD_CLASS
 from cilia.model.policy.language.warnings import describe_unused_annotations
 from services.kubernetes.api.objects import Part
 from services.kubernetes.api.resources import SERVICES
@@ -38,8 +39,6 @@ OTHER_PROXY: Final = "service.kubernetes.io/service-proxy-name"
 """The label of Services and slices that another service proxy handles."""
 SATISFIED: Final = "cilium.io/IPAMRequestSatisfied"
 """Condition of a service whose status has addresses from a pool; Cilium sets the same one."""
-WITHHELD_CLASS: Final = "cilia.io/withheld"
-"""The ``loadBalancerClass`` of a :func:`reduce_service` Service, so that it gets no address."""
 SOURCE: Final = "cilia.io/gateway-source"
 """Annotation of a gateway's objects, with the key of its Gateway or Ingress."""
 APPLIED: Final = "cilia.io/last-applied"
@@ -164,14 +163,18 @@ def request_text(found: ImportedObject) -> str:
 def reduce_service(document: str) -> str:
     """Reduce a Service's document to the fields that Kubernetes has allocated and validated.
 
-    The result has no annotations, external IPs or LoadBalancer addresses.
+    The result has none of its annotations, external IPs or LoadBalancer addresses. If source ranges
+    guarded its NodePorts, those are closed to external clients, because the ranges may be invalid.
     """
     found = _SERVICE_DECODER.decode(document)
-    spec, status = _with_external_ips(found.spec, ()), None
+    spec, status, annotations = _with_external_ips(found.spec, ()), None, dict[str, str]()
     if spec.type == ServiceType.LOAD_BALANCER:
+        has_ranges = spec.load_balancer_source_ranges or names.RANGES in found.metadata.annotations
+        if has_ranges and spec.load_balancer_class in (None, *CILIA_LB_CLASSES, NODE_CLASS, WITHHELD_CLASS):
+            annotations = {names.RANGES: ",".join(ALL_NETWORKS), names.RANGES_POLICY: "deny"}
         spec = replace(spec, load_balancer_class=WITHHELD_CLASS, load_balancer_ip=None, load_balancer_source_ranges=())
         status = {"loadBalancer": Balancer()}
-    return write_document(SERVICES, found.metadata, found.metadata.labels, {}, spec=spec, status=status)
+    return write_document(SERVICES, found.metadata, found.metadata.labels, annotations, spec=spec, status=status)
 
 
 def _requesting(about: FullMetadata, ingress: Iterable[Ingress]) -> FullMetadata:

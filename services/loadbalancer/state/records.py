@@ -12,6 +12,8 @@ class LoadBalancerKeys(Keys):
         super().__init__(cluster)
         self.head = self.loadbalancer + "head"
         self.precedence = self.loadbalancer + "precedence"
+        self.external_networks = self.loadbalancer + "external-networks"
+        """The leader's setting, from which all replicas derive the same rows."""
         self.marks = self.loadbalancer + "marks/"
 
     def mark(self, service: str, tag: str) -> str:

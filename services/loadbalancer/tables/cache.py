@@ -7,6 +7,7 @@ earlier. Otherwise, replicas that started at different times would disagree. The
 then published as *frozen*, which makes each node keep the version that it already has.
 """
 
+from collections import Counter
 from collections.abc import Callable, Iterable
 from functools import partial
 from ipaddress import ip_interface
@@ -15,12 +16,14 @@ from typing import Final, TypeVar
 from msgspec.json import Decoder
 
 from cilia.contracts.announcements import Condition
+from cilia.contracts.kinds import kind_of
 from cilia.contracts.mesh import Membership, Remote
 from cilia.contracts.node_addresses import API_SERVICE, CriterionKind, held_keys
 from cilia.contracts.node_labels import NodeLabels
+from cilia.contracts.origins import is_imported
 from cilia.contracts.pod_pools import PodPoolSpec
 from cilia.contracts.redirects import RedirectSpec
-from cilia.contracts.service_objects import PoolSpec
+from cilia.contracts.service_objects import PoolSpec, ServiceObject
 from cilia.contracts.tables import Node
 from cilia.model.allocation.candidates import Candidates
 from cilia.model.allocation.catalog import Catalog, key_of
@@ -34,7 +37,7 @@ from cilia.runtime.net.spans import Span, ip_to_int
 from cilia.store.kvstore import Event, Record
 from cilia.store.replica.unreadable import Unreadable
 from services.loadbalancer.state.pods import Pods, read_terms
-from services.loadbalancer.state.readers import read_allocation, read_endpoint, read_object
+from services.loadbalancer.state.readers import GATEWAY_AUTHOR, read_allocation, read_endpoint, read_object
 from services.loadbalancer.state.records import LatestChange, LoadBalancerKeys
 from services.loadbalancer.state.remotes import RemoteBackends, read_draining, read_shared
 from services.loadbalancer.state.topology import NodeLocation, Topology
@@ -47,11 +50,18 @@ from services.loadbalancer.tables.members import checked_address
 T = TypeVar("T")
 
 RECENT_CHANGES: Final = 1024
+OVERRIDE: Final = "backend override"
+"""The kind under which the states and weights that users gave to backends are counted."""
 _HEAD_DECODER: Final = Decoder(LatestChange)
 _MARK_DECODER: Final = Decoder(Mark)
 _REMOTE_DECODER: Final = Decoder(Remote)
+_TEXTS_DECODER: Final = Decoder(tuple[str, ...])
 _NODE_DECODER: Final = Decoder(Node)
 _NODE_LABELS_DECODER: Final = Decoder(NodeLabels)
+
+
+def _is_applied(stored: ServiceObject | None) -> bool:
+    return stored is not None and not is_imported(stored.author) and stored.author != GATEWAY_AUTHOR
 
 
 class Cache:
@@ -61,10 +71,13 @@ class Cache:
         recent: By revision, the Unix times in ns at which a change was accepted and received here.
         heard_ns: The time at which the events being applied arrived; 0 if unknown.
         precedence: The revision of the key that makes other changes wait; 0 if it does not exist.
+        applied: For each kind, the number of objects that only a user could bring back.
+        stored_networks: The leader's setting ``external_networks``; None until it is in etcd.
         folds: The etcd prefixes to watch, including those of the features.
     """
 
-    def __init__(self, keys: LoadBalancerKeys) -> None:
+    def __init__(self, keys: LoadBalancerKeys, external_networks: tuple[str, ...] = ()) -> None:
+        self._own_networks = tuple(map(Span.of, external_networks))
         self.keys, self.unreadable = keys, Unreadable()
         self._own_folds: dict[str, Fold] = {
             keys.endpoints: self._apply_pod,
@@ -75,6 +88,7 @@ class Cache:
             keys.marks: self._apply_override,
             keys.head: self._apply_latest_change,
             keys.precedence: self._apply_precedence,
+            keys.external_networks: self._apply_external_networks,
             keys.nodes: self._apply_node,
             keys.node_labels: self._apply_node_labels,
             f"{held_keys(keys)}{CriterionKind.LISTED_SERVER}/": self._apply_api_server,
@@ -93,6 +107,8 @@ class Cache:
         self.unreadable.clear()
         self.catalog, self.pods, self.topology, self.remotes = Catalog(), Pods(), Topology(), RemoteBackends()
         self.tables = ServiceTables(self.catalog, self.pods, self.topology, self.remotes)
+        self.tables.guard.set_listed(self._own_networks)
+        self.stored_networks: tuple[Span, ...] | None = None
         self.candidates = Candidates(self.tables.find_serving_nodes)
         self.features: list[FeatureTables] = []
         self.admissions: list[Admission] = []
@@ -103,6 +119,7 @@ class Cache:
         self.head_record: Record | None = None
         self.recent: dict[int, tuple[int, int]] = {}
         self.heard_ns = 0
+        self.applied = Counter[str]()
 
     def attach(self, tables: FeatureTables, admission: Admission | None = None) -> None:
         """Add a feature's empty tables to the empty cache, and its checks to the changes."""
@@ -188,22 +205,27 @@ class Cache:
         key = self.keys.object_key(event.key)
         found = self.read(event, partial(read_object, key))
         (self.catalog.damaged.discard if found or event.removed else self.catalog.damaged.add)(key)
+        self.applied[kind_of(key)] += _is_applied(found) - _is_applied(self.catalog.objects.get(key))
         self.tables.outdated.update(self.catalog.set_object(key, found))
         for feature in self.features:
             feature.on_object_change(key)
         if found is None:
             self.tables.conditions.set(key, None)
         if key.startswith(PoolSpec.kind):
-            for service in self.catalog.public:
-                self.tables.mark_dirty(service)
+            self.tables.mark_rows(self.catalog.public)
 
     def _apply_cluster_policy(self, name: str, event: Event) -> None:
         policies = self.tables.name_policies
         had_any = bool(policies)
         (policies.add if not event.removed and has_domain_names(event.record.value) else policies.discard)(name)
         if had_any != bool(policies):
-            for service in self.catalog.public:
-                self.tables.mark_dirty(service)
+            self.tables.mark_rows(self.catalog.public)
+
+    def _apply_external_networks(self, _: str, event: Event) -> None:
+        stored = self.stored_networks = self.read(
+            event, lambda value: tuple(map(Span.of, _TEXTS_DECODER.decode(value)))
+        )
+        self.tables.mark_rows(self.tables.guard.set_listed(self._own_networks if stored is None else stored))
 
     def _apply_allocation(self, service: str, event: Event) -> None:
         was_public = service in self.catalog.public
@@ -216,11 +238,12 @@ class Cache:
     def _apply_override(self, key: str, event: Event) -> None:
         *names, tag = key.split("/", 2)
         service, mark = "/".join(names), self.read(event, _MARK_DECODER.decode)
-        self.catalog.marks.set(service, tag, (mark, event.revision) if mark else None)
         if address := checked_address(tag):
             self.tables.mark_dirty(service, (address,))
         else:
+            self.applied[OVERRIDE] += (mark is not None) - (tag in self.catalog.marks[service])
             self.tables.outdated.add(service)
+        self.catalog.marks.set(service, tag, (mark, event.revision) if mark else None)
 
     def _apply_latest_change(self, rest: str, event: Event) -> None:
         if not rest:
@@ -239,6 +262,9 @@ class Cache:
         row = _NODE_DECODER.decode(event.record.value) if site else None
         for feature in self.features:
             feature.set_node(node, row)
+        self.tables.mark_rows(
+            self.tables.guard.set_node(node, tuple(filter(None, (row.ipv4, row.ipv6))) if row else ())
+        )
         if row and row.runs_cilium:  # it has no agent that could check, serve or confirm anything
             site, row = None, None
         self.candidates.set_node(node, row)

@@ -46,4 +46,4 @@ def describe_unready(cache: Cache, keys: Collection[str]) -> Iterator[str]:
         ):
             yield f"{display_key(key)}: {held.service.pending}"
         conditions = cache.tables.conditions.rows.get(key, ())
-        yield from (f"{display_key(key)}: {each.message}" for each in conditions if each.is_problem)
+        yield from (f"{display_key(key)}: {each.message}" for each in conditions if not each.status)

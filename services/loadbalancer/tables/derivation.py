@@ -18,6 +18,7 @@ from cilia.contracts.services import Backend, BackendKey, BackendState, Service,
 from cilia.model.allocation.catalog import Catalog, key_of, pool_with
 from cilia.model.allocation.entry_counts import NO_ENTRIES, EntryCounts, adjust_total, required_entries
 from cilia.model.allocation.index import Index, assign
+from cilia.model.balancing.services import guards_node_ports
 from cilia.runtime.concurrency.time_slice import Steps, drain
 from cilia.runtime.net.spans import Span
 from services.loadbalancer.state.pods import Pod, Pods
@@ -25,8 +26,8 @@ from services.loadbalancer.state.readers import Placement, balancer_class_of, re
 from services.loadbalancer.state.remotes import RemoteBackends
 from services.loadbalancer.state.topology import Topology
 from services.loadbalancer.tables.candidates import BackendCandidates
+from services.loadbalancer.tables.capture import CaptureGuard
 from services.loadbalancer.tables.conditions import Conditions, ready_condition
-from services.loadbalancer.tables.dns_capture import capture_condition, capturing_addresses
 from services.loadbalancer.tables.members import Member, members_of, pod_members, remote_members
 from services.loadbalancer.tables.quota import RemoteBackendQuota
 from services.loadbalancer.tables.redirects import describe_unmatched, resolve_redirect
@@ -88,6 +89,7 @@ class ServiceTables:
         self.placements: dict[str, Placement] = {}
         """The Services that the loadbalancer has made for gateways."""
         self.conditions = Conditions()
+        self.guard = CaptureGuard(catalog)
         self._touched: dict[str, set[str]] = {}
         self._derived = Index[str, str, tuple[tuple[BackendKey, ...], tuple[int, ...]]]()
         self._dependents: list[tuple[int, str, str]] = []
@@ -100,6 +102,11 @@ class ServiceTables:
     def mark_dirty(self, service: str, addresses: Iterable[str] = ()) -> None:
         """Mark a Service's row, and its backends at ``addresses``, for recomputation."""
         self._touched.setdefault(service, set()).update(addresses)
+
+    def mark_rows(self, services: Iterable[str]) -> None:
+        """Mark the rows of some Services for recomputation."""
+        for service in services:
+            self.mark_dirty(service)
 
     def find_serving_nodes(self, service: str) -> set[str]:
         """Return the local nodes that have a ready backend of a Service."""
@@ -139,6 +146,9 @@ class ServiceTables:
     def recompute(self) -> Steps[ChangedRows]:
         """Bring the tables up to date."""
         difference = ChangedRows({}, {})
+        if API_SERVICE in self.outdated:
+            listed = (each.address for part in self._catalog.slices[API_SERVICE].values() for each in part.backends)
+            self.mark_rows(self.guard.set_api_servers({*listed, *self.api_servers.values()}))
         for name in sorted(self.outdated):
             yield from self._rebuild_members(name)
         yield from self._update_quota()
@@ -221,17 +231,20 @@ class ServiceTables:
     def _derive_service(self, name: str, changed: dict[str, Service | None]) -> None:
         row = None
         if roster := self.rosters.get(name):
+            spec = self._catalog.specs[name]
+            row, condition = self.guard.restrict(spec, roster.service, guards_dns=bool(self.name_policies))
+            self.conditions.set(key_of(name), condition)
             row = replace(
-                roster.service, has_backends=bool(self._derived[name]), announced_ips=self._announced(roster.service)
+                row,
+                has_backends=bool(self._derived[name]),
+                announced_ips=self._announced(row),
+                guards_node_ports=guards_node_ports(spec),
             )
-            row = self._without_dns_capture(name, row)
             if self.cluster_ip_adverts and row.cluster_ips:
-                labels = self._catalog.specs[name].labels
-                row = replace(row, labels=tuple(sorted(labels.items())), offers_cluster_ips=True)
+                row = replace(row, labels=tuple(sorted(spec.labels.items())), offers_cluster_ips=True)
             if row.balancer_ips or row.external_ips:
-                labels, document = self._catalog.specs[name].labels, self._catalog.objects[key_of(name)].document
-                chosen = row.balancer_class or balancer_class_of(document)
-                row = replace(row, labels=tuple(sorted(labels.items())), balancer_class=chosen)
+                chosen = row.balancer_class or balancer_class_of(self._catalog.objects[key_of(name)].document)
+                row = replace(row, labels=tuple(sorted(spec.labels.items())), balancer_class=chosen)
         elif name in self._catalog.specs or key_of(name) in self._catalog.damaged:
             row = FROZEN
         if self._catalog.redirects[name]:
@@ -241,12 +254,6 @@ class ServiceTables:
             assign(self.services, name, row)
             changed[name] = row
         assign(self.suspects, name, bool(self._catalog.marks[name]) or None)
-
-    def _without_dns_capture(self, name: str, row: Service) -> Service:
-        """Mark the external IPs that could capture queries, and update the Service's condition."""
-        found = capturing_addresses(row, self._catalog.pools.values()) if self.name_policies else []
-        self.conditions.set(key_of(name), capture_condition(row, found) if found else None)
-        return replace(row, outside_dns_ips=tuple(found)) if found else row
 
     def _with_redirects(self, name: str, row: Service | None) -> Service | None:
         """Add its local redirect policies to a row, and update their conditions."""

@@ -171,6 +171,18 @@ def test_service_source_ranges_filter_external_clients_of_lb_and_external_ips(no
         assert node.choose(TraceService(CLIENT, OWN, 30080, is_external=True)) == PODS[0]
 
 
+def test_source_ranges_guard_node_ports_and_host_ports_from_external_clients_only(node: Chooser) -> None:
+    ports, balancing = (
+        (ServicePort("", 6, 80, node_port=30080, host_port=81),),
+        Balancing(source_ranges=(CLIENT + "/32",)),
+    )
+    node.set(service_view(PODS[:1], ports=ports, balancing=balancing, guards_node_ports=True))
+    for port in (30080, 81):
+        assert node.choose(TraceService("198.51.100.8", OWN, port, is_external=True)) == DropReason.SOURCE_RANGE
+        assert node.choose(TraceService(CLIENT, OWN, port, is_external=True)) == PODS[0]
+        assert node.choose(TraceService("198.51.100.8", OWN, port)) == PODS[0]
+
+
 def test_service_frontend_lookup_depends_on_client_origin_and_protocol(node: Chooser) -> None:
     node.set(service_view(PODS, ports=(ServicePort("", 6, 80, node_port=30080, host_port=81),)))
     found = {

@@ -5,11 +5,13 @@ import json
 import pytest
 
 from laboratory.balancing.clients import REFUSED, Target, ask, outcome
-from laboratory.balancing.manifests import EXTERNAL_IPS, PROTOCOLS, TARGET_PORT
+from laboratory.balancing.manifests import ANY_EXTERNAL_IP, EXTERNAL_IPS, PROTOCOLS, TARGET_PORT
 from laboratory.cluster_policies import cluster_policy, egress
+from laboratory.pool import Configuration
 from laboratory.wait import block_until
 
 pytestmark = pytest.mark.cluster
+CLUSTER_CONFIG = Configuration(external_host=True, loadbalancer_settings=ANY_EXTERNAL_IP)
 
 
 def test_dns_service_keeps_its_outside_clients_and_captures_no_query_of_the_cluster(site, policies):

@@ -26,7 +26,7 @@ from laboratory.balancing.clients import (
     distinct_flow,
     outcome,
 )
-from laboratory.balancing.manifests import EXTERNAL_IPS, TARGET_PORT
+from laboratory.balancing.manifests import ANY_EXTERNAL_IP, EXTERNAL_IPS, TARGET_PORT
 from laboratory.balancing.site import Site
 from laboratory.pool import Configuration
 from services.agent.core.balancer.frontends import Kind
@@ -41,7 +41,9 @@ SIZES = {"tcp": (1, 100_000), "udp": (1, 1200, 4000)}
 """Bytes of the questions of a flow: the last take many segments, or fragments."""
 every_service = pytest.mark.parametrize(("forwarding", "backend"), list(product(("snat", "dsr"), ("web1", "web2"))))
 CLUSTER_CONFIGS = {
-    f"{routing}-{hook}": Configuration(external_host=True, routing=routing, agent_settings=HOOKS[hook])
+    f"{routing}-{hook}": Configuration(
+        external_host=True, routing=routing, agent_settings=HOOKS[hook], loadbalancer_settings=ANY_EXTERNAL_IP
+    )
     for routing, hook in MODES
 }
 

@@ -7,7 +7,7 @@ import pytest
 
 from cilia.contracts.loadbalancer import DeleteServices, ServicesChanged
 from laboratory.balancing.clients import DISTINCT_PORTS, REFUSED, SILENT, ask, outcome
-from laboratory.balancing.manifests import EXTERNAL_IPS, endpoint_slices
+from laboratory.balancing.manifests import EXTERNAL_IPS, address_pool, endpoint_slices
 from laboratory.balancing.site import Site
 from laboratory.policies import Policies
 from laboratory.wait import block_until
@@ -135,17 +135,18 @@ def test_service_without_backends_rejects_connections_at_ingress_node(site: Site
 
 
 @pytest.mark.parametrize("policy", ["allow", "deny"])
-def test_source_ranges_restrict_load_balancer_and_external_ips(site: Site, policy: str) -> None:
-    """Source ranges restrict external clients at both LoadBalancer addresses and external IPs."""
+def test_source_ranges_restrict_public_addresses_and_node_ports(site: Site, policy: str) -> None:
+    """Source ranges restrict external clients at every frontend that serves them."""
     for ranges, has_world in (
         (["198.51.100.0/24", "2001:db8:100::/64"], (True, True)),
         (["192.0.2.0/24", "2001:db8:200::/64"], (False, False)),
         (["0.0.0.0/0"], (True, False)),
         (["::/0"], (False, True)),
     ):
+        site.services.apply(address_pool("external", blocks=[{"start": each, "stop": each} for each in EXTERNAL_IPS]))
         spec = {"selector": {"name": "web2"}, "externalIPs": EXTERNAL_IPS, "loadBalancerSourceRanges": ranges}
         row = site.expose("web", {"src-ranges-policy": policy}, **spec)
-        guarded = site.targets(row, Kind.LOAD_BALANCER, Kind.EXTERNAL_IP)
+        guarded = site.targets(row, Kind.LOAD_BALANCER, Kind.EXTERNAL_IP, Kind.NODE_PORT)
         barred = ways_of([site.world], [each for each in guarded if has_world[each.is_ipv6] == (policy == "deny")])
         every = site.ways(row) + ways_of([site.client, site.node, site.world], site.targets(row, Kind.EXTERNAL_IP))
         if barred:

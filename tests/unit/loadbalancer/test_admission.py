@@ -15,7 +15,7 @@ from services.agent.core.balancer.directory import ServiceView
 from services.agent.core.balancer.eligibility import Place
 from services.agent.core.balancer.entries import LAYOUTS, split_by_map
 from services.loadbalancer.changes import admission, plan
-from tests.unit.loadbalancer.world import World, endpoint_slice, service
+from tests.unit.loadbalancer.world import KEYS, World, endpoint_slice, service
 
 MAGLEV = {"lb-algorithm": "maglev", "service.cilia.io/maglev-table-size": "1021"}
 
@@ -42,6 +42,7 @@ def small_maps(monkeypatch: pytest.MonkeyPatch) -> None:
 def test_service_map_usage_estimate_covers_entries_that_agent_writes(world: World, spec: dict[str, Any]) -> None:
     world.pod(2)
     world.pod(3, 2)
+    world.write({KEYS.external_networks: ["0.0.0.0/0"]})  # so that an external IP has all its frontends
     made = world.apply(manifests.address_pool(), manifests.service("web", MAGLEV, **spec))
     forecast = {each.map: each.entries for each in made.forecast}
     world.mark("p3", "terminating")  # its handover needs the most entries

@@ -42,7 +42,7 @@ def is_served(world):
     [(stored(NAMES), False), (b"{domainNames", False), (stored(NAMES, "true"), True), (stored(ALL_PODS), True)],
 )
 def test_existing_external_ip_is_withheld_from_pods_only_while_names_are_enforced(policy, expected):
-    world = World()
+    world = World(external_networks=(f"{UPSTREAM}/32",))
     world.apply(DNS)
     world.write({POLICY: policy})
     assert is_served(world) == expected
@@ -51,7 +51,7 @@ def test_existing_external_ip_is_withheld_from_pods_only_while_names_are_enforce
 
 
 def test_new_external_ip_needs_a_pool_or_another_port():
-    world = World()
+    world = World(external_networks=(f"{UPSTREAM}/32",))
     world.write({POLICY: stored(NAMES)})
     assert any("domainNames" in each for each in world.apply(DNS).warnings)
     assert not is_served(world)
@@ -64,7 +64,7 @@ def test_new_external_ip_needs_a_pool_or_another_port():
 
 
 def test_other_ports_of_a_dns_service_keep_their_external_ip_for_pods():
-    world = World()
+    world = World(external_networks=(f"{UPSTREAM}/32",))
     world.write({POLICY: stored(NAMES)})
     world.apply(service(ports=[{"name": "dns", "port": 53}, {"name": "web", "port": 80}], externalIPs=[UPSTREAM]))
     assert frontends(world) == {(53, True), (80, True), (80, False)}

@@ -13,6 +13,16 @@ from tests.unit.loadbalancer.world import KEYS
 
 
 @in_fake_time
+async def test_leader_replaces_the_stored_external_networks_with_its_own_setting() -> None:
+    async with running() as replica:
+        await replica.apply(service(externalIPs=["198.51.100.1"]))
+        await replica.etcd.put(KEYS.external_networks, b'["0.0.0.0/0"]')
+        await asyncio.sleep(5)
+        assert replica.informer.cache.stored_networks == ()
+        assert replica.informer.cache.tables.services["shop/web"].outside_ips == ("198.51.100.1",)
+
+
+@in_fake_time
 async def test_override_of_a_missing_backend_is_kept_until_the_recovery_ends() -> None:
     async with running() as replica:
         await replica.apply(service())

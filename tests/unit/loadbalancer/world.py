@@ -79,8 +79,8 @@ def text_of(*documents: Manifest) -> str:
 class FullCache(Cache):
     """A cache with the tables of all features."""
 
-    def __init__(self) -> None:
-        super().__init__(KEYS)
+    def __init__(self, external_networks: tuple[str, ...] = ()) -> None:
+        super().__init__(KEYS, external_networks)
         self.advertising, self.gateways = AnnouncementTables(self), GatewayTables(self, GatewaySettings())
         self.egress = EgressTables(self, is_enabled=False)
         self.attach(self.advertising)
@@ -92,7 +92,8 @@ class World:
     """Nodes n1 and n2, with 192.0.2.N and 10.244.N.0/24; the tables as a subscriber has them."""
 
     def __init__(self, **settings: Any) -> None:
-        self.config, self.cache = Config(cluster="test", **settings), FullCache()
+        self.config = Config(cluster="test", **settings)
+        self.cache = FullCache(self.config.external_networks)
         self.records: dict[str, Record] = {}
         self.events: list[Event] = []
         self.tables = ChangedRows({}, {})
@@ -117,7 +118,7 @@ class World:
 
     def restarted(self) -> FullCache:
         """Return the cache of a replica that starts now."""
-        cache = FullCache()
+        cache = FullCache(self.config.external_networks)
         finish(cache.apply_events(Event(record, removed=False) for _, record in sorted(self.records.items())))
         return cache
 

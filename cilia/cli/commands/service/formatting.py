@@ -32,6 +32,7 @@ def list_frontends(service: Service) -> Iterator[tuple[object, ...]]:
             for address in addresses if number else ():
                 frontend = f"{with_port(address, number)}/{protocol_name(port.protocol)}"
                 remark = ", L2 pool" if address in service.announced_ips else ""
+                remark += ", outside only" if service.is_outside_only(address, number) else ""
                 yield frontend, kind + remark, port.name or "-", port.target or port.port
 
 
@@ -39,6 +40,7 @@ def describe_options(service: Service) -> Iterator[str]:
     """Yield a line for the algorithm, and for each option that differs from its default."""
     chosen = service.balancing
     is_public = service.type is not ServiceType.CLUSTER_IP or service.external_ips
+    has_node_ports = any(each.node_port for each in service.ports)
     lines = (
         (service.pending, f"pending: {service.pending}"),
         (service.is_on_nodes, "LoadBalancer addresses: those of the nodes"),
@@ -53,6 +55,10 @@ def describe_options(service: Service) -> Iterator[str]:
         (
             chosen.source_ranges,
             f"sources {'denied' if chosen.denies_ranges else 'allowed'}: {', '.join(chosen.source_ranges)}",
+        ),
+        (
+            chosen.source_ranges and has_node_ports and not service.guards_node_ports,
+            "the source ranges spare the NodePorts, which the third-party load balancer needs",
         ),
         (not chosen.rejects, "without a backend: drop"),
         (chosen.is_global, f"global: uses backends from {', '.join(chosen.clusters) or 'every cluster'}"),

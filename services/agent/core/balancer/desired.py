@@ -65,7 +65,7 @@ def build_any_entries(view: ServiceView, here: Place) -> Entries:
     exposed = view.service.cluster_ips if here.exposes_cluster_ips else ()
     for address in view.service.exclusive_ips + view.service.external_ips + exposed:
         draft.add_address(address, is_external=True)
-    for address in view.service.cluster_ips + view.service.exclusive_ips:
+    for address in view.service.reserved_ips:
         draft.add_address(address, is_external=False)
     return draft.finish()
 

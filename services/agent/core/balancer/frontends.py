@@ -4,10 +4,13 @@
 frontend                   pods and the node      traffic from an uplink
 =========================  =====================  =====================================
 ClusterIP                  internal policy        internal policy, if it is exposed
-NodePort                   all backends           external policy
+NodePort                   all backends           external policy, and source ranges
 LoadBalancer, ExternalIP   all backends           external policy, and source ranges
-HostPort                   this node's backends   this node's backends
+HostPort                   this node's backends   this node's backends; source ranges
 =========================  =====================  =====================================
+
+Source ranges spare the NodePorts and host ports of a third-party load balancer's Service. The
+addresses of ``Service.outside_ips`` have no frontend for pods and the node.
 """
 
 from collections.abc import Iterator
@@ -43,11 +46,8 @@ class Frontend(NamedTuple):
     port: int
     is_external: bool
     is_local: bool
-
-    @property
-    def checks_source(self) -> bool:
-        """Whether the Service's source ranges apply to this frontend."""
-        return self.is_external and self.kind in (Kind.LOAD_BALANCER, Kind.EXTERNAL_IP)
+    checks_source: bool = False
+    """The Service's source ranges apply to this frontend."""
 
 
 class Route(NamedTuple):
@@ -106,11 +106,12 @@ def _frontends(service: Service, port: ServicePort, cluster_ip: str, is_hosted: 
         if (":" in address) is is_ipv6:
             if not service.is_outside_only(address, number):
                 yield Frontend(kind, address, number, is_external=False, is_local=False)
-            yield Frontend(kind, address, number, is_external=True, is_local=service.balancing.external_local)
+            checks = kind is not Kind.NODE_PORT or service.guards_node_ports
+            yield Frontend(kind, address, number, True, service.balancing.external_local, checks_source=checks)
     if is_hosted:
-        yield from _host_frontends(ANY_NODE[is_ipv6], port)
+        yield from _host_frontends(ANY_NODE[is_ipv6], port, is_guarded=service.guards_node_ports)
 
 
-def _host_frontends(address: str, port: ServicePort) -> Iterator[Frontend]:
+def _host_frontends(address: str, port: ServicePort, *, is_guarded: bool = False) -> Iterator[Frontend]:
     for is_external in (False, True):
-        yield Frontend(Kind.HOST_PORT, address, port.host_port, is_external, is_local=True)
+        yield Frontend(Kind.HOST_PORT, address, port.host_port, is_external, True, is_external and is_guarded)

@@ -104,7 +104,14 @@ class Tracer:
                         flow, FrontendMatch(name, service.balancing, frontend, route.backends, *memory), self.here
                     )
         message = f"{self.here.node} has no such Service frontend{' for external clients' if flow.is_external else ''}"
+        if not flow.is_external and (name := self._find_outside_only(to)):
+            message += f": {name} serves it only to clients outside the cluster, so the flow leaves untranslated"
         raise Refused(Problem(ProblemCode.NOT_FOUND, message, "address", f"{flow.address} port {flow.port}"))
+
+    def _find_outside_only(self, to: FrontendKey) -> str:
+        _, entry = self.frontends.find(to._replace(is_external=True)) or (None, None)
+        name, address = self.names.get(entry.service, "") if entry else "", ip_text(unpack_ip(to.address))
+        return name if name and self.views[name].service.is_outside_only(address, to.port) else ""
 
     def _read_affinity(self, service: Service, client: bytes, to: structs.FrontendKey) -> Target | None:
         with self.objects.map(maps.AFFINITY) as affinities:

@@ -11,6 +11,7 @@ from cilia.contracts.service_parts import read_part
 from cilia.contracts.services import Affinity, BackendState, Balancing
 from cilia.model.allocation.errors import ValueTaken
 from cilia.model.balancing.parse import parse_objects
+from cilia.model.balancing.services import guards_node_ports
 from cilia.model.policy.engine.service_index import ServiceIndex
 from cilia.model.policy.engine.service_peers import listed_prefixes
 from cilia.model.policy.language.parse import parse_policies
@@ -93,6 +94,19 @@ def test_fallback_service_import_keeps_ports_but_drops_external_and_lb_ips(body:
     assert found.document == document == reduce_service(document)
     assert (found.spec.ports, found.spec.cluster_ips) == (whole.ports, whole.cluster_ips)
     assert not found.spec.external_ips + found.spec.balancer_ips
+
+
+@pytest.mark.parametrize("chosen", [None, "io.cilium/node", "example.com/cloud"])
+@pytest.mark.parametrize("ranges", [["10.0.0.0/8"], ["::ffff:10.0.0.0/104"], []])
+def test_fallback_service_closes_the_node_ports_that_source_ranges_guard(chosen: str | None, ranges: list[str]) -> None:
+    body = service(type="LoadBalancer", loadBalancerSourceRanges=ranges, loadBalancerClass=chosen)
+    document = reduce_service(read(body).document)
+    (found,) = parse_objects(document, is_imported=True)
+    assert isinstance(found.spec, ServiceSpec)
+    assert reduce_service(document) == document
+    is_closed = bool(ranges) and chosen != "example.com/cloud"
+    assert guards_node_ports(found.spec) == found.spec.balancing.denies_ranges == is_closed
+    assert found.spec.balancing.source_ranges == ("0.0.0.0/0", "::/0") * is_closed
 
 
 @pytest.mark.parametrize(
