@@ -3,6 +3,7 @@
 from msgspec import Struct
 
 from cilia.contracts.keys import Keys
+from cilia.contracts.principals import Role
 
 
 class LoadBalancerKeys(Keys):
@@ -12,7 +13,7 @@ class LoadBalancerKeys(Keys):
         super().__init__(cluster)
         self.head = self.loadbalancer + "head"
         self.precedence = self.loadbalancer + "precedence"
-        self.external_networks = self.loadbalancer + "external-networks"
+        self.external_networks = f"{self.progress(Role.LOADBALANCER)}/external-networks"
         """The leader's setting, from which all replicas derive the same rows."""
         self.marks = self.loadbalancer + "marks/"
 

@@ -58,7 +58,7 @@ def describe_options(service: Service) -> Iterator[str]:
         ),
         (
             chosen.source_ranges and has_node_ports and not service.guards_node_ports,
-            "the source ranges spare the NodePorts, which the third-party load balancer needs",
+            "NodePorts: open to all sources",
         ),
         (not chosen.rejects, "without a backend: drop"),
         (chosen.is_global, f"global: uses backends from {', '.join(chosen.clusters) or 'every cluster'}"),

@@ -81,7 +81,8 @@ def test_cli_shows_cluster_of_each_global_service_backend(cluster: FakeCluster) 
 
 def test_every_non_default_service_option_is_shown() -> None:
     service = replace(SERVICES["shop/late"], balancing=read(REFERENCE[0]).balancing, health_port=30999)
-    assert [*describe_options(service)] == [
+    assert "NodePorts: open to all sources" in describe_options(service)
+    assert [*describe_options(replace(service, guards_node_ports=True))] == [
         "pending: pool public is full",
         "algorithm: maglev",
         "Maglev table size: 1021",
