@@ -21,7 +21,6 @@ from cilia.contracts.loadbalancer import ServicesInForce
 from cilia.contracts.names import display_key
 from cilia.runtime.concurrency.notify import finishes_within
 from cilia.runtime.concurrency.time_slice import TimeSlice, run_sliced
-from services.loadbalancer.egress.admission import describe_filtered_labels
 from services.loadbalancer.egress.conditions import (
     AGENT_DISABLED,
     describe_disabled,
@@ -94,7 +93,7 @@ class EgressChecks:
         for name, policy in self._rows.items():
             spec = egress_spec(informer.cache.catalog.objects.get(KEY_PREFIX + name))
             overlap = self._overlaps.get(name, "")
-            remarks = (*spec.warnings, *describe_filtered_labels(policy)) if spec else ()
+            remarks = spec.warnings if spec else ()
             conditions = policy_conditions(policy, responses, disabled=disabled, overlap=overlap, remarks=remarks)
             old, new = tables.reports.get(name), PolicyReport(digests[name], conditions)
             is_starting = (not old or old.digest != new.digest) and has_faults(policy, responses)
