@@ -148,6 +148,13 @@ int egress_sweep(struct __sk_buff *ctx)
 	return egress_now();
 }
 
+/* Return the version of the host's IPsec policies. This is attached nowhere. */
+SEC("tc")
+int egress_ipsec(struct __sk_buff *ctx)
+{
+	return outbound_ipsec_version(ctx);
+}
+
 /* Store the mapping that follows an Ethernet header, which the agent has fetched from a peer;
  * returns 0 or a drop reason. This is attached nowhere. */
 SEC("tc")

@@ -9,6 +9,7 @@
 #include "lib/base/config.h"
 #include "lib/base/fib.h"
 #include "lib/base/packet.h"
+#include "lib/lookup/ipsec.h"
 #include "lib/parse/offload.h"
 
 char _license[] SEC("license") = "Dual BSD/GPL";
@@ -20,6 +21,13 @@ int probe_offload(struct __sk_buff *ctx)
 	struct packet packet = {};
 
 	return !check_offload(ctx, &packet);
+}
+
+/* With `reads_ipsec` set, this loads only if programs may read the kernel's memory. */
+SEC("tc")
+int probe_ipsec(struct __sk_buff *ctx)
+{
+	return outbound_ipsec_version(ctx) && namespace_of(ctx);
 }
 
 /* The verifier accepts any flag of a helper, so only a call shows whether the kernel knows it. */

@@ -35,6 +35,8 @@ VARIABLES: Final = {
     "deny_response_rate": 100,
     "marks_direct_flows": 1,
     "finds_route_source": 1,
+    "yields_to_host": 1,
+    "reads_ipsec": 1,
     "wireguard_port": 51871,
     "encrypts": 1,
     "is_strict": 1,

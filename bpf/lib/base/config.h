@@ -52,9 +52,15 @@ const volatile bool relays_by_tunnel = false;
 const volatile __u32 error_copy_rate = 0;
 
 /* BPF host routing (lib/pipeline/route.h). `routes_in_bpf`: flows between pods and uplinks bypass
- * the host's stack. `routes_world_in_bpf`: that includes flows that pods open to the world. */
+ * the host's stack. `routes_world_in_bpf`: that includes flows that pods open to the world.
+ * `yields_to_host`: it excludes all flows while the host has IPsec policies, and flows from outside
+ * to pod addresses that the overlay hides. */
 const volatile bool routes_in_bpf = true;
 const volatile bool routes_world_in_bpf = true;
+const volatile bool yields_to_host = false;
+
+/* The programs can read the kernel's counters of IPsec policies (lib/lookup/ipsec.h). */
+const volatile bool reads_ipsec = false;
 
 /* The kernel returns the source address of a route (Linux 6.7). */
 const volatile bool finds_route_source = false;
@@ -67,7 +73,7 @@ const volatile bool has_l3_devices = false;
 const volatile bool masquerades = false;
 const volatile __u32 nat_quota = 8192;
 
-/* The host firewall is on, so pods keep their identity to nodes (lib/policy/pod_to_node.h). */
+/* The host firewall is on (host.c). */
 const volatile bool has_host_firewall = false;
 
 /* The host's policy also applies to frontends (lib/pipeline/host_firewall.h). */

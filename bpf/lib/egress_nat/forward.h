@@ -107,7 +107,7 @@ __noinline int route_to_server(struct __sk_buff *ctx, struct egress_nat_context 
 		return -DROP_INVALID_PACKET;
 	route = &nat->route;
 	reply = &nat->record.reply;
-	if (unlikely(nat->exit.has_ipsec) && needs_ipsec(reply))
+	if (has_unchecked_ipsec(ctx) || (unlikely(nat->exit.has_ipsec) && needs_ipsec(reply)))
 		return -DROP_NO_EGRESS_IP;
 	copy_address(&route->source, &reply->local);
 	copy_address(&route->destination, &reply->remote);

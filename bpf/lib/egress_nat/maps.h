@@ -7,6 +7,7 @@
 
 #include "lib/base/config.h"
 #include "lib/base/packet.h"
+#include "lib/lookup/ipsec.h"
 #include "lib/lookup/route.h"
 #include "maps/egress_nat.h"
 
@@ -38,6 +39,15 @@ struct {
 	__type(key, struct egress_ipsec_key);
 	__type(value, __u32);
 } cilia_egress_ipsec SEC(".maps");
+
+/* The outbound_ipsec_version() of the policies that cilia_egress_ipsec reflects; 0: the groups are
+ * those of an agent that wrote no version. Writer: the agent. */
+struct {
+	__uint(type, BPF_MAP_TYPE_ARRAY);
+	__uint(max_entries, 1);
+	__type(key, __u32);
+	__type(value, __u32);
+} cilia_egress_checked SEC(".maps");
 
 /* Writer: the agent. */
 struct {
@@ -126,6 +136,19 @@ static __always_inline __u32 egress_now(void)
 static __always_inline const struct egress_nat_group *served_group(__u32 id)
 {
 	return bpf_map_lookup_elem(&cilia_egress_served, &id);
+}
+
+/* Return true if the host has outbound IPsec policies that the agent has not checked. They may
+ * cover any packet. */
+static __always_inline bool has_unchecked_ipsec(struct __sk_buff *ctx)
+{
+	__u32 zero = 0, version = outbound_ipsec_version(ctx);
+	const __u32 *checked;
+
+	if (version == NO_OUTBOUND_IPSEC)
+		return false;
+	checked = bpf_map_lookup_elem(&cilia_egress_checked, &zero);
+	return checked && *checked && *checked != version;
 }
 
 static __always_inline const struct egress_exit *exit_for(const struct egress_nat_group *group,

@@ -215,7 +215,7 @@ __noinline int answer_probe(struct __sk_buff *ctx, const struct egress_nat_conte
 	__be32 node;
 	int verdict;
 
-	if (!group || !(group->ipv4.is_ready | group->ipv6.is_ready))
+	if (!group || !(group->ipv4.is_ready | group->ipv6.is_ready) || has_unchecked_ipsec(ctx))
 		return TC_ACT_SHOT;
 	if (group->ipv4.is_ready)
 		served.ipv4 = ipv4_of(&group->ipv4.address);

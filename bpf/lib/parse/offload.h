@@ -17,6 +17,7 @@
 
 #include "lib/base/config.h"
 #include "lib/base/drop_reasons.h"
+#include "lib/base/kfuncs.h"
 #include "lib/base/packet.h"
 #include "lib/parse/icmp.h"
 #include "lib/parse/l4.h"
@@ -46,9 +47,6 @@ struct sk_buff___offload {
 struct skb_shared_info {
 	unsigned int gso_type;
 } __attribute__((preserve_access_index));
-
-extern void *bpf_cast_to_kern_ctx(void *ctx) __ksym __weak;
-extern void *bpf_rdonly_cast(const void *object, __u32 btf_id) __ksym __weak;
 
 /* Return the ip_summed of a packet. If it cannot be read, return CHECKSUM_COMPLETE, so that the
  * caller leaves checksum updates to the kernel's helpers. */

@@ -68,8 +68,16 @@ def finds_route_source() -> bool:
     return passes_probe("probe_route_source")
 
 
+def reads_ipsec_policies() -> bool:
+    """Return True if BPF programs can read the kernel's counters of IPsec policies.
+
+    They cannot without BTF, or before Linux 6.2 with ``lockdown=confidentiality``.
+    """
+    return BTF.exists() and passes_probe("probe_ipsec", reads_offload=reads_kernel_context())
+
+
 @cache
-def passes_probe(program: str) -> bool:
+def passes_probe(program: str, *, reads_offload: bool = True) -> bool:
     """Return True if the kernel loads a program of bpf/probes.c, and the program returns 1.
 
     A version number does not show a kernel's features, because distributions backport them.
@@ -77,7 +85,8 @@ def passes_probe(program: str) -> bool:
     file = OBJECTS_DIR / "probes.o"
     try:
         sizes = dict.fromkeys(read_map_names(file), 1)  # shared headers declare large maps
-        with load(file, LoadOptions({"reads_offload": True}, sizes, programs=frozenset({program}))) as probes:
+        variables = {"reads_offload": reads_offload, "reads_ipsec": True}
+        with load(file, LoadOptions(variables, sizes, programs=frozenset({program}))) as probes:
             return probes.program(program).test_run(bytes(64)).retval == 1
     except DatapathError:
         return False

@@ -125,9 +125,12 @@ class Gateway:
         return {number: respect_ipsec(plan, EgressPolicy("partner"), selectors) for number, plan in plans.items()}
 
     def serve(self, *groups: GatewayGroup, ports: tuple[int, ...] = (), families: tuple[int, ...] = (4,)) -> None:
+        with self.namespace.inside():
+            ipsec_version = self.maps.read_ipsec_version()
         plans = self.plan(*groups, ports=ports, families=families)
         covered = (each for plan in plans.values() for each in plan.covered)
         self.maps.set_groups({number: plan.entry for number, plan in plans.items()}, {FLOATING.id}, covered)
+        self.maps.confirm_ipsec(ipsec_version)
 
     def reset(self) -> None:
         self.serve()

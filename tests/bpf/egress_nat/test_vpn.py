@@ -16,6 +16,7 @@ from cilia.contracts.egress import GatewayGroup
 from cilia.runtime.net.readiness import readable
 from laboratory.datapath.packets import error, is_ipv6, tcp, udp
 from laboratory.datapath.rig import R, W
+from laboratory.wait import block_until
 from tests.bpf.egress_nat.network import OWN, source_of
 from tests.bpf.egress_nat.test_packets import large, transport
 from tests.bpf.host.machine import SECONDS, configure
@@ -113,6 +114,23 @@ def test_ipsec_policy_stops_the_open_and_new_flows_that_it_covers_until_it_is_de
     configure(gateway.namespace, "xfrm policy flush")
     gateway.serve(OWN)
     assert gateway.send(udp(pod, server, 40000, 3)).dport == 3
+
+
+@pytest.mark.parametrize("replaces", [False, True], ids=["first", "in place of another"])
+def test_ipsec_policy_that_no_agent_has_read_stops_the_gateway(private_gateway, ends, replaces):
+    gateway, (pod, server) = private_gateway, ends
+    if replaces:
+        add_policy(gateway, "dst 10.99.0.0/16 dir out")
+        gateway.serve(OWN)
+    own = source_of(gateway.send(udp(pod, server, 40000, 1)))
+    configure(gateway.namespace, "xfrm policy flush")
+    add_policy(gateway, f"src {own.address} dst {server.address} dir out")
+    gateway.probe(OWN)
+    for port in (1, 2):
+        gateway.tunnel(udp(pod, server, 40000, port))
+    block_until(lambda: gateway.drops(DropReason.NO_EGRESS_IP) == 2, seconds=3)
+    configure(gateway.namespace, "xfrm policy flush")
+    assert gateway.send(udp(pod, server, 40000, 3)).dport == 3  # neither data nor an answer came first
 
 
 def test_only_outbound_policies_that_protect_or_block_the_packets_stop_them(private_gateway):

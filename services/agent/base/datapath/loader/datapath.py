@@ -19,7 +19,7 @@ from cilia.abi.kinds import MapKind
 from cilia.abi.structs import TABLE_LINE
 from cilia.contracts.encryption import MAX_EXEMPT_PORTS
 from cilia.kernel.datapath.clock import TICKS_PER_SECOND
-from cilia.kernel.datapath.features import ensure_bpffs, finds_route_source, reads_kernel_context
+from cilia.kernel.datapath.features import ensure_bpffs, finds_route_source, reads_ipsec_policies, reads_kernel_context
 from cilia.kernel.datapath.map_info import open_map_info
 from cilia.kernel.datapath.migration import Migration, recover
 from cilia.kernel.datapath.objects import OBJECTS_DIR, LoadedObject, LoadOptions, load, read_map_names, read_variables
@@ -140,6 +140,7 @@ def _load_options(config: Config, devices: NodeDevices) -> LoadOptions:
             has_route_source=finds_route_source(),
             nat_entries=sizes[maps.NAT.name],
             reads_offload=reads_kernel_context(),
+            reads_ipsec=reads_ipsec_policies(),
         ),
         max_entries=sizes,
         pin_directory=pins,
@@ -148,7 +149,13 @@ def _load_options(config: Config, devices: NodeDevices) -> LoadOptions:
 
 
 def config_variables(
-    config: Config, devices: NodeDevices, *, has_route_source: bool, nat_entries: int, reads_offload: bool
+    config: Config,
+    devices: NodeDevices,
+    *,
+    has_route_source: bool,
+    nat_entries: int,
+    reads_offload: bool,
+    reads_ipsec: bool = False,
 ) -> dict[str, int | bool | bytes]:
     """Return the values of the programs' read-only variables (bpf/lib/base/config.h).
 
@@ -156,6 +163,7 @@ def config_variables(
         has_route_source: The kernel's route lookups can return a source address.
         nat_entries: Size of cilia_nat, which holds two entries per mapping.
         reads_offload: The programs can check a packet's offload metadata against its headers.
+        reads_ipsec: The programs can read the kernel's counters of IPsec policies.
     """
     subnet = devices.subnets.get(4) if config.native_fallback is NativeFallback.TUNNEL else None
     name_sets, address_sets = dns_sets(config)
@@ -172,6 +180,8 @@ def config_variables(
         "error_copy_rate": config.balancer.error_copies,
         "routes_in_bpf": config.host_routing is not HostRouting.STACK and not devices.has_ipsec,
         "routes_world_in_bpf": config.masquerade or config.host_routing is HostRouting.BPF,
+        "yields_to_host": config.host_routing is HostRouting.AUTO,
+        "reads_ipsec": reads_ipsec,
         "finds_route_source": has_route_source,
         "has_l3_devices": has_l3_devices(devices),
         "masquerades": config.masquerade,

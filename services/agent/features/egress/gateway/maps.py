@@ -22,6 +22,7 @@ from services.agent.core.conntrack.settings import TimeoutConfig
 SERVED: Final = MapLayout("cilia_egress_served", MapKind.HASH, codec.U32, structs.EGRESS_NAT_GROUP, 2048)
 EXITS: Final = MapLayout("cilia_egress_exits", MapKind.HASH, structs.HOST_ADDRESS_KEY, codec.U32, 4096)
 IPSEC: Final = MapLayout("cilia_egress_ipsec", MapKind.LPM_TRIE, structs.EGRESS_IPSEC_KEY, codec.U32, 1 << 20)
+CHECKED: Final = MapLayout("cilia_egress_checked", MapKind.ARRAY, codec.U32, codec.U32, 1)
 CLAIMS: Final = MapLayout("cilia_egress_claims", MapKind.HASH, structs.HOST_ADDRESS_KEY, structs.EGRESS_CLAIM, 4096)
 LIMITS: Final = MapLayout("cilia_egress_limits", MapKind.ARRAY, codec.U32, structs.EGRESS_NAT_LIMITS, 1)
 PORTS: Final = MapLayout(PORTS_MAP, MapKind.HASH, structs.NAT_KEY, structs.EGRESS_MAPPING, 65536)
@@ -44,8 +45,10 @@ class GatewayMaps:
         self.served, self.ports, self.claims = objects.map(SERVED), objects.map(PORTS), objects.map(CLAIMS)
         self._exits, self._limits, self._ipsec = objects.map(EXITS), objects.map(LIMITS), objects.map(IPSEC)
         self._usage, self._shortages = objects.map(USAGE), objects.map(SHORTAGES)
-        self._sweep, self._adopt = (
-            Program(os.dup(objects.program(name).fileno()), name) for name in ("egress_sweep", "egress_adopt")
+        self._checked = objects.map(CHECKED)
+        self._sweep, self._adopt, self._ipsec_version = (
+            Program(os.dup(objects.program(name).fileno()), name)
+            for name in ("egress_sweep", "egress_adopt", "egress_ipsec")
         )
 
     def close(self) -> None:
@@ -53,8 +56,20 @@ class GatewayMaps:
         for each in (self.served, self.ports, self.claims, self._exits, self._limits, self._usage, self._shortages):
             each.close()
         self._ipsec.close()
-        self._sweep.close()
-        self._adopt.close()
+        self._checked.close()
+        for program in (self._sweep, self._adopt, self._ipsec_version):
+            program.close()
+
+    def read_ipsec_version(self) -> int:
+        """Return the version of the outbound IPsec policies in the thread's network namespace."""
+        return self._ipsec_version.test_run(_ETHERNET_HEADER).retval
+
+    def confirm_ipsec(self, version: int) -> None:
+        """Record that the groups respect the IPsec policies that were read after ``version``.
+
+        The programs serve no group while the kernel has another version.
+        """
+        self._checked.update(0, version)
 
     def now(self) -> int:
         """Return the programs' time in seconds."""

@@ -215,7 +215,9 @@ class EgressGateway(Subsystem):
         if groups:
             groups.maps.set_timeouts(self._conntrack.timeouts)
             # A new IPsec policy must not wait for the thread that reloads the programs.
+            ipsec_version = await kernel.readers.run(groups.maps.read_ipsec_version)
             groups.apply(await kernel.readers.run(self._plan, own))
+            groups.maps.confirm_ipsec(ipsec_version)
             self._has_maps.set()
             self._has_peers.set()
         if not own:
