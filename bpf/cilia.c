@@ -327,7 +327,7 @@ static __always_inline int leave_by_uplink(struct __sk_buff *ctx)
 	if (!state)
 		return TC_ACT_SHOT;
 	state->parse_verdict = parse(ctx, &state->packet);
-	if ((has_host_firewall || encrypts) && overlay_ifindex) {
+	if (overlay_ifindex) {
 		int verdict = tunnel_from_gateway(ctx, &state->packet);
 
 		if (verdict)
@@ -369,8 +369,8 @@ int to_uplink(struct __sk_buff *ctx)
 	if (is_l3 ? was_stripped(ctx) || is_left_to_tunnel(ctx, 0, true) || !is_ip(ctx)
 		  : likely(is_left_to_tunnel(ctx, ETH_HLEN, true)))
 		return TC_ACT_UNSPEC;
-	if (!masquerades && !encrypts && !(has_host_firewall && overlay_ifindex) &&
-	    ctx->tc_index != FROM_POD_INDEX && !has_external_flows())
+	if (!masquerades && !encrypts && !overlay_ifindex && ctx->tc_index != FROM_POD_INDEX &&
+	    !has_external_flows())
 		return TC_ACT_UNSPEC;
 	if (is_l3 && add_ethernet_header(ctx, HOOK_TO_UPLINK))
 		return TC_ACT_SHOT;

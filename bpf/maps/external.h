@@ -44,6 +44,7 @@ enum external_state {
 	EXTERNAL_BACKEND_ENDED = 0x10,
 	EXTERNAL_RELAYED = 0x20,   /* DSR: a packet was sent to the backend */
 	EXTERNAL_TENTATIVE = 0x40, /* its SYN may be stray; see lib/nodeport/replaced.h */
+	EXTERNAL_FROM_NODE = 0x80, /* another node itself is the client of a HostPort */
 	EXTERNAL_ENDED = EXTERNAL_CLIENT_ENDED | EXTERNAL_BACKEND_ENDED,
 };
 

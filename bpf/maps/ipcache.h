@@ -24,6 +24,10 @@ enum ipcache_flag {
 	 * 24 bits are in the high byte of `flags` and in `owner`. `identity` must stay 0. */
 	IPCACHE_HIDES_PREFIX = 16,
 	IPCACHE_CILIUM = 32, /* address, block or pod of a node that runs Cilium */
+	/* Address of a node of this cluster that does not masquerade its pods towards this node,
+	 * and expects the same in return (lib/policy/pod_to_node.h). */
+	IPCACHE_KEEPS_PODS = 64,
+	IPCACHE_ADVERTISED = 128, /* local pod in a network that the node advertises by BGP */
 };
 
 struct ipcache_entry {

@@ -278,6 +278,7 @@ class ExternalState(IntEnum):
     BACKEND_ENDED = 16
     RELAYED = 32
     TENTATIVE = 64
+    FROM_NODE = 128
     ENDED = 24
 
 
@@ -439,6 +440,8 @@ class IpcacheFlag(IntEnum):
     UNPLACED = 8
     HIDES_PREFIX = 16
     CILIUM = 32
+    KEEPS_PODS = 64
+    ADVERTISED = 128
 
 
 class L3Kind(IntEnum):

@@ -59,6 +59,7 @@ class RegisterNode(NodeMessage, frozen=True):
     runs_cilium: bool = False
     """The kubernetes component registers a node that has not moved from Cilium yet."""
     cilium_routers: tuple[str, ...] = ()
+    keeps_pod_addresses: bool = False
 
     @property
     def signer(self) -> NodeName:

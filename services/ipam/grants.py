@@ -257,6 +257,7 @@ class BlockAllocator:
             has_egress_gateway=request.has_egress_gateway,
             runs_cilium=request.runs_cilium,
             cilium_routers=request.cilium_routers,
+            keeps_pod_addresses=request.keeps_pod_addresses,
         )
         revision = await self._write(row, modified=None, granted=cidrs, lost=lost)
         return None if revision is None else Registration(row, Incarnation(revision), revision)
@@ -284,6 +285,7 @@ class BlockAllocator:
             has_egress_gateway=request.has_egress_gateway,
             runs_cilium=request.runs_cilium,
             cilium_routers=request.cilium_routers,
+            keeps_pod_addresses=request.keeps_pod_addresses,
             is_absent=found.row.is_absent and not request.runs_cilium,
             # Keys were accepted for one address. The new address may belong to another node.
             wireguard=found.row.wireguard if request.ipv4 == found.row.ipv4 else (),

@@ -29,6 +29,7 @@
 #include "maps/conntrack.h"
 #include "maps/external.h"
 #include "maps/identity.h"
+#include "maps/ipcache.h"
 #include "maps/nat.h"
 #include "maps/service.h"
 
@@ -189,6 +190,18 @@ __noinline int client_identity(const struct address *address)
 									 : (int)client.identity;
 }
 
+/* Return true if the client of a new flow is another node that calls a HostPort, and cannot be one
+ * of that node's pods (lib/nodeport/snat_client.h). */
+__noinline bool is_node_at_host_port(const struct nodeport_context *np)
+{
+	struct ipcache_info known;
+
+	if (!np || !(np->selection.frontend.flags & FRONTEND_HOST_PORT))
+		return false;
+	lookup_tunnel_node(&np->key.remote, &known);
+	return is_remote_node(known.identity) && known.flags & IPCACHE_KEEPS_PODS;
+}
+
 /* Find the frontend that the tuple `np->key` goes to; returns false if there is none. A connection
  * that the node opened from a frontend's port stays with the node. */
 static __always_inline bool is_for_frontend(struct __sk_buff *ctx, const struct packet *packet,
@@ -254,6 +267,8 @@ __noinline int prepare_external(struct __sk_buff *ctx, const struct packet *pack
 	np->fresh.stamp = make_stamp(change_counter, 0);
 	np->fresh.is_load = !!(selection->frontend.flags & FRONTEND_LEAST_LOADED);
 	relate_to_replaced(packet, np);
+	if (is_node_at_host_port(np))
+		np->fresh.state |= EXTERNAL_FROM_NODE;
 	flow_with_key(&np->key);
 	return find_inner_key(ctx, np);
 }

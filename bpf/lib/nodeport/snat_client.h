@@ -1,8 +1,11 @@
 /* SPDX-License-Identifier: (GPL-2.0-only OR BSD-2-Clause) */
 /* Identity of remote-SNAT clients: external clients that another node has SNATed (WAY_REMOTE_SNAT).
- * Policy sees the client's own address. A client that reaches a frontend from a node's address has
- * the identity of the world, because it may be a masqueraded pod, or a client that was relayed
- * without the LB option. */
+ * Policy sees the client's own address.
+ *
+ * Nodes and their pods balance their own flows to NodePorts and LoadBalancer addresses. A client
+ * that reaches such a frontend from a node's address is therefore the world: it has come back from
+ * outside the cluster, or was relayed without the LB option. Only its own node serves a HostPort,
+ * so there a node keeps its identity (EXTERNAL_FROM_NODE). */
 #pragma once
 
 #include <linux/bpf.h>
@@ -70,6 +73,8 @@ __noinline int locate_snat_client(const struct packet *packet, const struct ct_l
 		restore_snat_client(packet, lookup, end, is_source);
 		return 0;
 	}
+	if (flow->state & EXTERNAL_FROM_NODE)
+		return 0;
 	end->bucket = bucket_of(&flow->outer.remote);
 	end->changes = address_changes(end->bucket);
 	end->identity = snat_client_identity(&flow->outer.remote);

@@ -25,6 +25,7 @@
 #include "lib/parse/tunnel.h"
 #include "lib/pipeline/nat.h"
 #include "lib/pipeline/stage.h"
+#include "lib/policy/pod_to_node.h"
 #include "maps/device.h"
 #include "maps/encrypted.h"
 
@@ -124,7 +125,7 @@ static __always_inline bool keeps_pod_address(const struct pipeline *state)
 	const struct packet *packet = &state->packet;
 
 	if (!masquerades || is_non_masquerade(packet) ||
-	    (is_native && has_host_firewall && state->info.endpoint[0]))
+	    (is_native && state->info.endpoint[0] && accepts_pod_addresses(&packet->destination)))
 		return true;
 	return !state->parse_verdict &&
 	       (is_reply(packet) ||

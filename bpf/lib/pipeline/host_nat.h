@@ -60,7 +60,7 @@ static __always_inline int insert_host_nat(struct __sk_buff *ctx, struct pipelin
 		entry->side[i].source_ifindex = SOURCE_HOST_NAT;
 		set_next_hop(&entry->side[i], (struct next_hop){.kind = NEXT_HOP_HOST});
 	}
-	if (must_keep_identity(&state->decision))
+	if (must_keep_identity(&state->packet, &state->decision))
 		entry->service = CT_ORIGIN_NODE;
 	set_quota_owner(entry, state->info.endpoint);
 	account_host_nat(ctx, &state->packet, entry, state->ct.from);

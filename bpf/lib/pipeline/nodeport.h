@@ -74,8 +74,8 @@ static __always_inline int from_client(struct __sk_buff *ctx, struct packet *pac
 	if (is_relayed(flow))
 		return relay_to_backend(ctx, packet, np, flow);
 	track_external(packet, flow, true);
-	packet->identity =
-	    IDENTITY_WORLD; /* part of the denial cache's key; see accept_lb_option() */
+	/* This is part of the denial cache's key; see accept_lb_option(). */
+	packet->identity = flow->state & EXTERNAL_FROM_NODE ? IDENTITY_REMOTE_NODE : IDENTITY_WORLD;
 	return set_ends(ctx, packet, &np->ends, true);
 }
 

@@ -217,7 +217,7 @@ __noinline int route_entry(struct __sk_buff *ctx, struct pipeline *state,
 	packet = &state->packet;
 	decision = &state->decision;
 	/* A tunnelled flow follows a virtual IP to another node. */
-	if (must_keep_identity(decision) && !state->info.is_reply &&
+	if (must_keep_identity(packet, decision) && !state->info.is_reply &&
 	    (!old || next_hop_of(initiator_of(old)).tunnel || may_change_source(packet, old)))
 		decision->destination.tunnel = tunnel_to_node(&packet->destination);
 	decision->routed_hop =

@@ -89,7 +89,7 @@ static __always_inline bool may_forward(const struct location *end)
 }
 
 /* Return true if an end is a node that masquerades its pods' packets to this node (see
- * is_non_masquerade()), and that sends its own packets for local pods through the tunnel. */
+ * lib/policy/pod_to_node.h), and that sends its own packets for local pods through the tunnel. */
 static __always_inline bool may_hide_pod(const struct location *end, const struct address *address)
 {
 	struct ipcache_info known;
@@ -98,7 +98,7 @@ static __always_inline bool may_hide_pod(const struct location *end, const struc
 	if (!is_remote_node(end->identity) || is_switching_path())
 		return false;
 	node = lookup_tunnel_node(address, &known);
-	return is_tunnelled(node, known.flags);
+	return is_tunnelled(node, known.flags) && !(known.flags & IPCACHE_KEEPS_PODS);
 }
 
 /* Return the identity of 0.0.0.0/0 or ::/0, whichever contains an address. */

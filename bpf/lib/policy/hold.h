@@ -11,6 +11,7 @@
 #include "lib/base/packet.h"
 #include "lib/lookup/cluster.h"
 #include "lib/lookup/locate.h"
+#include "lib/parse/l4.h"
 #include "lib/policy/decision.h"
 #include "maps/hold.h"
 #include "maps/host_firewall.h"
@@ -39,6 +40,14 @@ __noinline bool is_unheld_server(const struct packet *packet, __u32 is_destinati
 	return bpf_map_lookup_elem(&cilia_host_guards, &key);
 }
 
+/* Return true if a pod opens a flow to another node that may forward it to a pod, as a HostPort
+ * does. Flows to Services are exempt, so that a held pod reaches the API server. */
+static __always_inline bool may_call_host_port(const struct packet *packet)
+{
+	return packet->hook == HOOK_FROM_POD && !packet->translation &&
+	       (!packet->is_known || is_syn(packet));
+}
+
 /* Return true if a flow between a local pod and another node or its pods must wait. At least one
  * end must be local. */
 __noinline bool is_flow_held(const struct packet *packet, const struct decision *decision)
@@ -57,7 +66,8 @@ __noinline bool is_flow_held(const struct packet *packet, const struct decision 
 		key.address = packet->source;
 		peer = decision->source.identity;
 	}
-	if (has_host_firewall && key.endpoint && is_remote_node(peer))
+	if (key.endpoint && is_remote_node(peer) &&
+	    (has_host_firewall || may_call_host_port(packet)))
 		return bpf_map_lookup_elem(&cilia_holds, &key) &&
 		       !is_unheld_server(packet, decision->source.ifindex);
 	return is_pod(peer) && bpf_map_lookup_elem(&cilia_holds, &key) &&

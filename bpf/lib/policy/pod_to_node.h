@@ -1,13 +1,15 @@
 /* SPDX-License-Identifier: (GPL-2.0-only OR BSD-2-Clause) */
 /* Flows from pods to the addresses of other nodes.
  *
- * If that node's pods are behind the tunnel, such a flow is normally masqueraded, and host policy
- * would take the pod for its node. With `has_host_firewall`, it uses the tunnel instead. Only new
- * flows follow the setting, because a connection cannot change its source address.
+ * If that node's pods are behind the tunnel, such a flow uses the tunnel too. If it were
+ * masqueraded, the receiver could not tell the pod from its node. Only nodes without
+ * IPCACHE_KEEPS_PODS get masqueraded flows: those of other clusters, of Cilium and of release 0.4.
+ * With `has_host_firewall`, no node does. A known connection keeps its path, because it cannot
+ * change its source address.
  *
  * The other node may translate the flow to one of its own pods, by a HostPort or by the host's NAT
  * rules. Replies must pass that translation again, so the client counts as routed there. This half
- * does not depend on the setting, because nodes change it one after the other. */
+ * does not depend on the flag, because nodes learn it one after the other. */
 #pragma once
 
 #include <linux/bpf.h>
@@ -20,18 +22,32 @@
 #include "lib/ct/entry.h"
 #include "lib/ct/next_hop.h"
 #include "lib/lookup/locate.h"
+#include "lib/lookup/router.h"
 #include "lib/parse/l4.h"
 #include "lib/policy/decision.h"
 #include "maps/conntrack.h"
 #include "maps/identity.h"
+#include "maps/ipcache.h"
 #include "maps/metrics.h"
 
-/* Return true if a new flow must reach another node with the address of its pod. The health
- * endpoint has no ID and is exempt, because its probes test masquerading. */
-static __always_inline bool must_keep_identity(const struct decision *decision)
+/* Return true if pods reach an address of another node with their own addresses. */
+__noinline bool accepts_pod_addresses(const struct address *node)
 {
-	return has_host_firewall && decision->source.endpoint &&
-	       is_remote_node(decision->destination.identity);
+	struct ipcache_info known = {};
+
+	if (node && !has_host_firewall)
+		lookup_tunnel_node(node, &known);
+	return has_host_firewall || known.flags & IPCACHE_KEEPS_PODS;
+}
+
+/* Return true if a new flow must reach another node with the address of its pod. The health
+ * endpoint has no ID and is exempt, because its probes test masquerading. So is a source behind a
+ * router, which a node accepts from the tunnel only for its pods. */
+static __always_inline bool must_keep_identity(const struct packet *packet,
+					       const struct decision *decision)
+{
+	return is_remote_node(decision->destination.identity) && decision->source.endpoint &&
+	       !is_behind_router(&decision->source) && accepts_pod_addresses(&packet->destination);
 }
 
 /* Return true if a known flow may change to the tunnel: it begins again, or it is not TCP and began

@@ -76,7 +76,7 @@ def find_clients(
 async def trace_clients(session: Session, clients: Sequence[Client], target: Target) -> list[Trace]:
     """Trace each client's flows to a target. Return nothing if an agent does not respond."""
     asking = (
-        session.try_lookup(f"which backends {client.node.name} selects", _trace(session, client, flow, target.node))
+        session.try_lookup(f"which backends {client.node.name} selects", trace_flow(session, client, flow, target.node))
         for client in clients
         for flow in _flows(client, target)
     )
@@ -99,17 +99,19 @@ def _flows(client: Client, target: Target) -> Iterator[TraceService]:
             yield TraceService(source, address, number, target.protocol, is_external=client.is_external)
 
 
-async def _trace(session: Session, client: Client, flow: TraceService, owner: Node | None) -> Trace:
+async def trace_flow(session: Session, client: Client, flow: TraceService, owner: Node | None) -> Trace:
+    """Ask the client's node, and for a host port also ``owner``, which has the flow's address."""
     is_elsewhere = owner is not None and owner != client.node
     own = await _ask(session, client.node, replace(flow, wants_path=is_elsewhere))
     if owner is None or not is_elsewhere or (own and not own.path):
         return Trace(client, client.node, flow, own)
     flow = replace(flow, is_external=True)  # only its own node serves a hostPort
     traced, path = await _ask(session, owner, flow), own.path if own else None
-    if flow.source in addresses_of(client.node):
-        path = NodePath.MASQUERADED  # the receiver cannot tell a node from its masqueraded pods
+    keeps_addresses = client.node.keeps_pod_addresses and owner.keeps_pod_addresses
+    if flow.source in addresses_of(client.node):  # a node that masquerades cannot be told from its pods
+        path = NodePath.ROUTED if keeps_addresses else NodePath.MASQUERADED
     elif path is None and traced:
-        path = NodePath.ROUTED if client.node.routing == "native" else NodePath.MASQUERADED
+        path = NodePath.ROUTED if keeps_addresses or client.node.routing == "native" else NodePath.MASQUERADED
         session.reporter.warn(f"the agent of {client.node.name} did not report it, so the flow is assumed to be {path}")
     return Trace(client, owner, flow, traced, path)
 

@@ -2,6 +2,7 @@
 
 import pytest
 
+from cilia.abi.enums import IpcacheFlag
 from cilia.contracts.identities import Reserved
 from cilia.kernel.datapath.programs import skb_context
 from laboratory.datapath.packets import udp
@@ -99,6 +100,17 @@ def test_client_behind_another_nodes_masquerading_and_the_hosts_dnat_is_the_worl
     here.realise(pod.slot, 3, entry_set=1)
     assert not reaches_host(here, client, pod)
     assert not reaches_pod(here, client, pod, "uplink")
+
+
+def test_node_that_does_not_masquerade_its_pods_keeps_its_identity_behind_the_hosts_dnat(
+    here: Node, own: Pod, pod: Pod
+) -> None:
+    client = other_node(own)
+    here.locate(client.address, REMOTE_NODE, OTHER_NODE, routed=True, flags=IpcacheFlag.KEEPS_PODS)
+    here.allow(pod, INGRESS, identity=own.identity)
+    assert not reaches_pod(here, client, pod, "uplink")
+    here.allow(pod, INGRESS, identity=REMOTE_NODE)
+    assert reaches_pod(here, client, pod, "uplink")
 
 
 def test_replies_of_another_node_keep_its_identity_through_the_host(here: Node, own: Pod, pod: Pod) -> None:

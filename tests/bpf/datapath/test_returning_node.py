@@ -4,9 +4,11 @@ A replaced node is absent for a while. A flow that stayed masqueraded would coun
 node, so host policy would deny a pod that it allows.
 """
 
+from contextlib import closing
+
 import pytest
 
-from cilia.abi.enums import DropReason, NextHopKind
+from cilia.abi.enums import DropReason, IpcacheFlag, NextHopKind
 from cilia.kernel.datapath.clock import TICKS_PER_SECOND
 from laboratory.datapath.packets import tcp, udp
 from laboratory.datapath.rig import (
@@ -23,6 +25,8 @@ from laboratory.datapath.rig import (
     populate,
     reset,
 )
+from services.agent.base.address import prefix
+from services.agent.core.endpoint.hold_map import HoldMap
 from tests.bpf.datapath.test_masquerade import ends, out
 
 PEER = Pod("192.0.2.77", REMOTE_NODE)
@@ -31,7 +35,7 @@ MASQUERADED, TUNNELLED = "masqueraded", "tunnelled"
 
 @pytest.fixture(scope="module")
 def overlay():
-    with node(variables={"masquerades": 1, "has_host_firewall": 1}, programs=NAT_PROGRAMS) as made:
+    with node(variables={"masquerades": 1}, programs=NAT_PROGRAMS) as made:
         yield made
 
 
@@ -50,7 +54,7 @@ def prepare(here):
 
 
 def add_node(here):
-    here.locate(PEER.address, REMOTE_NODE, PEER.address, routed=True)
+    here.locate(PEER.address, REMOTE_NODE, PEER.address, routed=True, flags=IpcacheFlag.KEEPS_PODS)
     here.renew(PEER.address)
 
 
@@ -66,6 +70,24 @@ def test_flow_that_began_without_the_node_uses_the_tunnel_once_it_is_back(overla
     assert path_of(here, make(A, PEER)) == MASQUERADED
     add_node(here)
     assert path_of(here, make(A, PEER)) == TUNNELLED
+
+
+def test_pod_is_masqueraded_towards_a_node_that_does_not_keep_pod_addresses(overlay):
+    here = prepare(overlay)
+    here.locate(PEER.address, REMOTE_NODE, PEER.address, routed=True)
+    assert path_of(here, tcp(A, PEER)) == MASQUERADED
+
+
+def test_held_pod_opens_no_flow_to_another_node_but_keeps_its_open_ones(overlay):
+    here = prepare(overlay)
+    add_node(here)
+    assert path_of(here, udp(A, PEER, 4000, 80)) == TUNNELLED
+    with closing(HoldMap(here.objects)) as holds:
+        holds.replace(A.id, {prefix(f"{PEER.address}/32"): 1})
+        here.renew(A.address)
+        fates = [here.run("from_pod", udp(A, PEER, port, 80), "lxc1").retval for port in (4000, 4001)]
+        holds.replace(A.id, {})
+    assert fates == [TC_ACT_REDIRECT, TC_ACT_SHOT]
 
 
 def test_open_connection_stays_masqueraded_until_its_port_is_reused(overlay):

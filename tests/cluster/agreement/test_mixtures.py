@@ -97,7 +97,7 @@ def check_request(site, probe):
     print(probe, "reached", server, said["egress"]["blocked_by"])
     if server not in possible:
         yield f"{probe} reached {server}, but explain says {said}"
-    if probe.port in (80, NODE_PORT):
+    if probe.port in (80, NODE_PORT, HOST_PORT):
         to = f"[{probe.address}]:{probe.port}"
         entrance = ("--node", "node2") if (probe.client, probe.port) == ("outside", 80) else ()
         trace = site.ask("service", "trace", "--from", client, "--to", to, *entrance)

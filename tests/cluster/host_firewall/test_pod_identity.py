@@ -78,14 +78,13 @@ async def test_pods_can_ping_a_node_only_if_its_policy_allows_them(scene):
     scene.cilia("connectivity", "test")
 
 
-def test_open_connections_to_another_node_survive_the_switch_both_ways(scene, configuration):
+def test_open_connections_to_another_node_survive_the_switch_both_ways(scene):
     client, listeners = scene.pod("node1", "a"), listen(scene.node, OPEN)
     while_on = connect(client, scene.node, listeners)
     assert_unmasqueraded(while_on, client)
     scene.cluster.restart("agent/node1", settings={"host-firewall": "false"})
     while_off = connect(client, scene.node, listeners)
-    seen = scene.peer if configuration.routing == "overlay" else client
-    assert {each.source for each in while_off} == set(seen.addresses)
+    assert_unmasqueraded(while_off, client)
     scene.apply(pod_policy("a", egress=[rule(OPEN)]))  # all flows are evaluated again
     assert not broken(while_on + while_off)
     scene.cluster.restart("agent/node1")

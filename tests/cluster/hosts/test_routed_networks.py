@@ -124,12 +124,12 @@ def test_native_routing_keeps_pod_ips_and_tunnels_only_as_fallback(site, mode):
     assert f"mtu {1500 if mode == 'routes' else 1450} " in link
 
 
-def test_pods_are_masqueraded_only_towards_hosts_that_cannot_route_to_them(site, mode):
+def test_pods_are_masqueraded_only_towards_hosts_that_cannot_route_to_them(site):
     near = site.cluster.host("node2")
     for server in (near, site.cluster.host("node3"), site.world):
         site.backends.serve(server)
     assert sources(ways_to(site.client, *near.addresses)) == set(site.client.addresses)
-    assert sources(ways_to(site.client, *FAR)) == set((site.node if mode == "tunnel" else site.client).addresses)
+    assert sources(ways_to(site.client, *FAR)) == set(site.client.addresses)
     assert sources(ways_to(site.web[2], *site.world.addresses)) == set(FAR)
 
 

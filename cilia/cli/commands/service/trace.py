@@ -17,14 +17,16 @@ from cilia.cli.commands.sharing.queries import explain_service, print_causes
 from cilia.client.explanations import describe_explanation
 from cilia.client.service_names import as_address, find_services, with_port
 from cilia.client.session import Session
-from cilia.client.verdicts.frontend_traces import Client
+from cilia.client.verdicts.frontend_lookup import addresses_of
+from cilia.client.verdicts.frontend_traces import Client, Trace, trace_flow
 from cilia.client.verdicts.frontends import complete_for_backend
 from cilia.client.verdicts.node_drops import NodeDrops
 from cilia.contracts.explanations import POLICY_EXPLAIN, Explained, ExplainFlow, PeerSelector
-from cilia.contracts.loadbalancer import AGENT_SERVICES_TRACE, TracedBackend, TraceService
+from cilia.contracts.loadbalancer import AGENT_SERVICES_TRACE, NodePath, TracedBackend, TraceService
 from cilia.contracts.mesh import cluster_of
 from cilia.contracts.protocols import IpProtocol, protocol_name
 from cilia.contracts.sharing import Sharing
+from cilia.contracts.tables import Node
 from cilia.runtime.errors import BadInput
 from cilia.runtime.net.spans import family_of
 
@@ -80,12 +82,17 @@ def add_subcommands(subcommands: Parsers) -> None:
 
 async def trace(arguments: argparse.Namespace, session: Session) -> None:
     """Query the client's agent, and then the policy component. No packet is sent to a backend."""
-    client, flow = await _find_flow(arguments, session)
-    traced = await session.call_node(client.node.name, AGENT_SERVICES_TRACE, flow)
-    backends = await _evaluate_backends(session, flow, sorted(traced.backends, key=lambda each: -each.chance))
+    client, flow, owner = await _find_flow(arguments, session)
+    found = await trace_flow(session, client, flow, owner) if owner else None
+    if found and found.traced and found.path is not NodePath.REFUSED:
+        traced = found.traced
+    else:
+        traced = await session.call_node(client.node.name, AGENT_SERVICES_TRACE, flow)
+        found = Trace(client, client.node, flow, traced)
+    backends = await _evaluate_backends(session, found, sorted(traced.backends, key=lambda each: -each.chance))
     missing = await explain_service(session, traced.service, partial(_narrow_service, flow))
     result = ServiceTrace(
-        client.name, client.node.name, flow, traced.service, traced.frontend, traced.why, backends, missing
+        client.name, found.node.name, flow, traced.service, traced.frontend, traced.why, backends, missing
     )
     if arguments.output.is_data:
         arguments.output.data(result)
@@ -93,7 +100,8 @@ async def trace(arguments: argparse.Namespace, session: Session) -> None:
         _print_trace(arguments.output, result)
 
 
-async def _find_flow(arguments: argparse.Namespace, session: Session) -> tuple[Client, TraceService]:
+async def _find_flow(arguments: argparse.Namespace, session: Session) -> tuple[Client, TraceService, Node | None]:
+    """Return the client, its flow, and the other node that has the flow's address, if any."""
     to = Destination.parse(arguments.to)
     name = as_address(arguments.client) or qualify(arguments, arguments.client)
     if as_address(name):
@@ -115,7 +123,9 @@ async def _find_flow(arguments: argparse.Namespace, session: Session) -> tuple[C
         flow = flow_to_service(client, to, service)
     if flow.protocol == IpProtocol.SCTP and client.name == f"node/{client.node.name}":
         raise BadInput(f"--from {arguments.client}", "SCTP ports serve pods and external clients, but not the nodes")
-    return client, replace(flow, source_port=arguments.source_port)
+    owner = next((each for each in nodes if flow.address in addresses_of(each)), None)
+    is_elsewhere = not client.is_external and flow.address not in addresses_of(client.node)
+    return client, replace(flow, source_port=arguments.source_port), owner if is_elsewhere else None
 
 
 def _narrow_service(flow: TraceService, sharing: Sharing) -> Sharing:
@@ -134,20 +144,30 @@ def _narrow_service(flow: TraceService, sharing: Sharing) -> Sharing:
     return replace(sharing, service=service, offers=offers)
 
 
-async def _evaluate_backends(
-    session: Session, flow: TraceService, backends: Sequence[TracedBackend]
-) -> list[JudgedBackend]:
+async def _evaluate_backends(session: Session, found: Trace, backends: Sequence[TracedBackend]) -> list[JudgedBackend]:
+    """Evaluate policy. At another node's host port, the client's policy sees that node and port."""
+    flow = found.flow
+    source = PeerSelector("world" if found.path is NodePath.MASQUERADED else flow.source)
     evaluated = [JudgedBackend(**asdict(each), is_hairpin=each.address == flow.source) for each in backends]
-    drops = NodeDrops(session)
+    drops, egress = NodeDrops(session), None
+    if found.path:
+        port = f"{flow.port}/{protocol_name(flow.protocol)}"
+        request = ExplainFlow(PeerSelector(flow.source), PeerSelector(flow.address), port)
+        if (direct := await try_lookup("the policy verdict", session.call(POLICY_EXPLAIN, request))) is None:
+            return evaluated
+        egress = (await drops.add_to(direct, request)).egress
     for index, each in enumerate(evaluated[:MAX_EVALUATED]):
         if each.is_hairpin:
             continue
         port = f"{each.port}/{protocol_name(flow.protocol)}"
-        request = ExplainFlow(PeerSelector(flow.source), PeerSelector(each.address), port)
+        request = ExplainFlow(source, PeerSelector(each.address), port)
         explained = await try_lookup("the policy verdict", session.call(POLICY_EXPLAIN, request))
         if explained is None:
             break
-        evaluated[index] = replace(each, policy=await complete_for_backend(drops, request, explained))
+        explained = await complete_for_backend(drops, request, explained)
+        if egress:
+            explained = replace(explained, allowed=egress.allowed and explained.ingress.allowed, egress=egress)
+        evaluated[index] = replace(each, policy=explained)
     return evaluated
 
 

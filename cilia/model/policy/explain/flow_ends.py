@@ -38,7 +38,7 @@ class IpOwner(NamedTuple):
         node: The name of the node itself, or of the pod's node; empty if unknown.
         host: A node's identity for its own pods.
         gateway: The identity of the gateway address from which a named node connects to the pods
-            of other nodes; None if it uses no tunnel.
+            of other nodes; None if it connects from its own address.
     """
 
     name: str

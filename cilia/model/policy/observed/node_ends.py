@@ -70,7 +70,8 @@ class NodeEnds:
             if is_server and f"{node.ipv4}/32" not in self._nodes.api_servers:
                 continue
             selected = self._criteria.selected_labels(labels)
-            for address, underlay in _addresses(node, uses_gateway=is_to_pod and (is_host or node.routing != "native")):
+            uses_gateway = is_host or not (node.routing == "native" or node.keeps_pod_addresses)
+            for address, underlay in _addresses(node, uses_gateway=is_to_pod and uses_gateway):
                 if _fits(recorded, address, underlay):
                     remote, host = self._criteria.labels_of(
                         address, selected, is_api_server=is_server, underlay=underlay

@@ -103,7 +103,8 @@ class ClusterDirectory:
     def _named_node(self, machine: Node) -> IpOwner:
         owner = self._node(machine, machine.ipv4)
         gateway = next((each for each in machine.gateways if ":" not in each), "")
-        if gateway and (machine.routing.startswith("vxlan") or machine.wireguard):
+        has_tunnel = machine.routing.startswith("vxlan") or machine.wireguard
+        if gateway and has_tunnel and not machine.keeps_pod_addresses:
             return owner._replace(gateway=self._node(machine, gateway).identity)
         return owner
 

@@ -14,6 +14,7 @@ from itertools import islice
 from typing import Any, Final, Self
 
 from cilia.abi import maps
+from cilia.abi.enums import IpcacheFlag
 from cilia.abi.structs import FrontendKey, IpcacheKey
 from cilia.bus.rpc.calls import Calls
 from cilia.contracts import loadbalancer
@@ -233,7 +234,7 @@ class BalancerSubsystem(Subsystem):
 
 
 class NodePaths:
-    """Follows ``is_non_masquerade()`` of bpf/lib/nat/masquerade.h. Addresses are packed."""
+    """Follows bpf/lib/policy/pod_to_node.h and ``is_non_masquerade()``. Addresses are packed."""
 
     def __init__(self, config: Config, kernel: Kernel) -> None:
         self._config, self._kernel = config, kernel
@@ -252,7 +253,9 @@ class NodePaths:
         """Return how a pod's new connection reaches an address of another node."""
         key = IpcacheKey(HOST_BITS, address)
         entry = self._ipcache.lookup(key)
-        if self._config.host_firewall or not self._is_behind_tunnel(entry.tunnel if entry else 0):
+        if self._config.host_firewall or (entry and entry.flags & IpcacheFlag.KEEPS_PODS):
+            return NodePath.ROUTED
+        if not self._is_behind_tunnel(entry.tunnel if entry else 0):
             return NodePath.ROUTED
         with self._kernel.objects.map(maps.NON_MASQUERADE) as excluded:
             is_masqueraded = self._config.masquerade and excluded.lookup(key) is None

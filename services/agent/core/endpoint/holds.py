@@ -7,7 +7,7 @@ pod's own node drops the traffic instead, until the other node confirms the pod'
     pod is created -> held for all nodes -> held for the nodes that must confirm -> not held
 
 A relabelled pod skips the first hold, so it loses no traffic with nodes that respond. A hold
-covers a node's pods and, if the node may have a host policy, its own addresses.
+covers a node's pods, and its own addresses because of its host ports and its host policy.
 """
 
 import asyncio
@@ -130,7 +130,7 @@ class TrafficHolds:
         """Yield a description of the traffic that is held back, if there is any."""
         if pods := [pod.full_name for pod in self._endpoints if pod.id in self._holds or pod.id in self._inherited]:
             nodes = set[str]().union(*(hold.nodes for hold in self._holds.values()))
-            peers = "pods and firewalled hosts" if self._has_host_firewall else "pods"
+            peers = "pods and firewalled hosts" if self._has_host_firewall else "pods and ports"
             where = join_few(sorted(nodes)) or "other nodes"
             yield (
                 f"traffic between {join_few(sorted(pods))} and the {peers} on {where} is dropped "
@@ -268,9 +268,7 @@ class TrafficHolds:
         return blocks
 
     def _addresses_of(self, row: Node) -> tuple[Prefix, ...]:
-        """Return the addresses that a node's host policy protects, the registered one first."""
-        if not self._has_host_firewall:
-            return ()
+        """Return the addresses of a node, the registered one first."""
         if (texts := (row.ipv4, row.ipv6, *row.addresses)) not in self._blocks:
             self._blocks[texts] = tuple(Prefix(ip_to_int(each)) for each in texts if each)
         return self._blocks[texts]
@@ -319,8 +317,8 @@ class TrafficHolds:
         rows = self._rows
         hold.nodes = {each for each in hold.nodes if each in rows and not rows[each].runs_cilium} - {self._node}
         held = [block for node in hold.nodes for block in self._blocks_of(rows[node])]
-        if self._has_host_firewall:
-            held += (each for node in hold.nodes - hold.open_hosts for each in self._addresses_of(rows[node]))
+        hosts = hold.nodes - hold.open_hosts if self._has_host_firewall else hold.nodes
+        held += (each for node in hosts for each in self._addresses_of(rows[node]))
         self._write(endpoint, dict.fromkeys(held, hold.revision))
         self._inherited.discard(endpoint)
         self._holds.pop(endpoint, None)

@@ -61,6 +61,8 @@ class Ipcache:
         self._numbers: Mapping[int, int] = {}
         """Remote pod address -> its endpoint generation, for addresses in this node's flows."""
         self._local: dict[int, Identity] = {}
+        self._advertised: Sequence[Prefix] | None = None
+        """Networks that the node advertises by BGP; None: pods keep their flags in the kernel."""
         self._hosts = MultiMap[int, NodeName]()
         self._own = dict(WORLD_LOCATIONS)
         self._host_addresses: frozenset[int] = frozenset()
@@ -143,6 +145,17 @@ class Ipcache:
         else:
             self._local[address] = identity
         self._update(Prefix(address))
+
+    def set_advertised(self, networks: Sequence[Prefix]) -> None:
+        """Replace the networks in which other machines are asked to reach the local pods."""
+        if networks != self._advertised:
+            self._advertised = networks
+            self._update_all(self._local)
+
+    def _is_advertised(self, address: int) -> bool:
+        if self._advertised is None:
+            return bool((found := self._applied.get(Prefix(address))) and found.flags & IpcacheFlag.ADVERTISED)
+        return any(not (address ^ each.address) >> HOST_BITS - each.length for each in self._advertised)
 
     def feed_nodes(self, upserts: Mapping[NodeName, Node], removes: Iterable[NodeName]) -> None:
         """Apply changes of the nodes table. If a node's address changes, update its pods too.
@@ -339,7 +352,7 @@ class Ipcache:
 
     def _pod_entry(self, address: int) -> Location | None:
         if address in self._local:
-            return Location(self._local[address])
+            return Location(self._local[address], flags=IpcacheFlag.ADVERTISED if self._is_advertised(address) else 0)
         key = self._pods.owner(address)
         if key is None and (absent := self.kept.node_at(address)) and (kept := self.kept.by_node[absent].get(address)):
             return kept._replace(tunnel=self._tunnel_to(self._nodes[absent]))
@@ -404,8 +417,9 @@ def _locate_addresses(row: Node, is_own: bool, tunnels: bool) -> Mapping[int, Lo
         return dict.fromkeys(_addresses(row), Location(Reserved.HOST))
     tunnel, routed = (_tunnel_number(row.ipv4), IpcacheFlag.ROUTED) if tunnels else (0, 0)
     met_by = (*_underlay_addresses(row), *map(ip_to_int, row.addresses))
-    underlay = dict.fromkeys(met_by, Location(Reserved.REMOTE_NODE, tunnel, routed | _flags_of(row)))
-    return underlay | dict.fromkeys(_gateways(row), Location(Reserved.REMOTE_NODE, tunnel, _flags_of(row)))
+    flags = _flags_of(row) | (IpcacheFlag.KEEPS_PODS if row.keeps_pod_addresses else 0)
+    underlay = dict.fromkeys(met_by, Location(Reserved.REMOTE_NODE, tunnel, routed | flags))
+    return underlay | dict.fromkeys(_gateways(row), Location(Reserved.REMOTE_NODE, tunnel, flags))
 
 
 def _flags_of(row: Node) -> int:

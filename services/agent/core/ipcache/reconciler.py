@@ -115,6 +115,11 @@ class IpcacheReconciler(Reconciler[Prefix, Location]):
         self._ipcache.set_gateways(addresses)
         self.wake()
 
+    def set_advertised(self, networks: Iterable[Prefix]) -> None:
+        """Replace the networks that the node advertises by BGP."""
+        self._ipcache.set_advertised(sorted(set(networks)))
+        self.wake()
+
     def feed_nodes(self, upserts: Mapping[NodeName, Node], removes: Iterable[NodeName]) -> None:
         """Apply changes of the nodes table."""
         self._ipcache.feed_nodes(upserts, removes)

@@ -169,6 +169,10 @@ class Registration:
     def report_envoy(self, *, has_envoy: bool) -> None:
         """Register again, to tell ipam whether Envoy is installed. Pods can still be created."""
         self._membership.own = replace(self._membership.own, has_envoy=has_envoy)
+        self.renew()
+
+    def renew(self) -> None:
+        """Send the registration again. Pods can still be created."""
         self._changes += 1
         self._membership.on_removed()
         self._beat_due.set()

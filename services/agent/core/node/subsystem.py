@@ -9,6 +9,8 @@ from functools import partial
 from pathlib import Path
 from typing import Any, Final
 
+from msgspec.structs import replace
+
 from cilia.abi import maps
 from cilia.abi.enums import GatewayFamily
 from cilia.bus import Bus
@@ -19,7 +21,7 @@ from cilia.contracts.mesh import CLUSTERS, REMOTE_NODES
 from cilia.contracts.tables import ONE_SHARD, Node, Pool
 from cilia.envoy.program import EnvoyProgram
 from cilia.kernel.datapath.objects import LoadedObject
-from cilia.runtime.concurrency.notify import Signal
+from cilia.runtime.concurrency.notify import Signal, Wakeup
 from cilia.runtime.diagnostics.metrics import Metrics
 from cilia.runtime.process.lifecycle import Loop
 from cilia.table.shard import Change
@@ -42,6 +44,8 @@ log = logging.getLogger(__name__)
 POOLS_SECONDS: Final = 5.0
 """How long a registration waits for the pools table."""
 CHECK_SECONDS: Final = 15.0
+RENEW_SECONDS: Final = 30.0
+"""Interval between registrations while the node's row lacks ``keeps_pod_addresses``."""
 
 
 class NodeSubsystem(Subsystem):
@@ -76,6 +80,8 @@ class NodeSubsystem(Subsystem):
         self.nodes_changed = Signal[Mapping[NodeName, Node], Iterable[NodeName]]()
         self.pools_changed = Signal[Iterable[Pool]]()
         routing = "native" if config.routing is RoutingMode.NATIVE else f"vxlan:{config.vxlan_port}"
+        self._is_unflagged, self._unflagged = False, Wakeup()
+        """The node's row lacks ``keeps_pod_addresses``, as it does if release 0.4 wrote it."""
         self._envoy = EnvoyPresence(config.proxy.envoy)
         own = RegisterNode(
             config.node,
@@ -87,6 +93,7 @@ class NodeSubsystem(Subsystem):
             has_envoy=self._envoy.is_installed,
             has_host_firewall=config.host_firewall,
             has_egress_gateway=config.egress_gateway,
+            keeps_pod_addresses=True,
         )
         file = Path(config.state_directory) / MEMBERSHIP_FILE
         self.registration = Registration(bus, own, self.pool, file, self._on_registered)
@@ -109,6 +116,7 @@ class NodeSubsystem(Subsystem):
             "pools": self._watch_pools,
             "pod changes": self.directory.run,
             "registration": self.registration.run,
+            "registration renewal": self._renew_registration,
             "envoy presence": partial(self._envoy.run, self.registration),
             "blocks": self.registration.request_blocks,
             "spare blocks": self.registration.return_blocks,
@@ -144,7 +152,32 @@ class NodeSubsystem(Subsystem):
             self.bus.known_nodes = len(self.tables.nodes.rows(ONE_SHARD))
             for change in changes:
                 self._check_own_row(change)
-                await self.tables.node_feed.deliver(change, self.nodes_changed.emit)
+                await self.tables.node_feed.deliver(self._with_mutual_flags(change), self.nodes_changed.emit)
+
+    def _with_mutual_flags(self, change: Change[NodeName, Node]) -> Change[NodeName, Node]:
+        """Clear ``keeps_pod_addresses`` of all rows while this node's row lacks it.
+
+        The other nodes then masquerade their pods towards this one, and both ends must agree.
+        """
+        upserts, own = change.upserts, change.upserts.get(self.registration.node)
+        if own and own.keeps_pod_addresses == self._is_unflagged:
+            self._is_unflagged = not own.keeps_pod_addresses
+            self._unflagged.set()
+            rows = self.tables.nodes.rows(ONE_SHARD).items()
+            upserts = {name: row for name, row in rows if row.keeps_pod_addresses and name not in change.removes}
+            upserts |= change.upserts
+        if self._is_unflagged:
+            upserts = {name: replace(row, keeps_pod_addresses=False) for name, row in upserts.items()}
+        return replace(change, upserts=upserts)
+
+    async def _renew_registration(self) -> None:
+        """Register until an ipam replica has stored ``keeps_pod_addresses``."""
+        while True:
+            await self._unflagged.wait()
+            await asyncio.sleep(RENEW_SECONDS)
+            if self._is_unflagged:
+                self.registration.renew()
+                self._unflagged.set()
 
     def _check_own_row(self, change: Change[NodeName, Node]) -> None:
         """Register again if the node's row was removed or lost a block, or if etcd was restored."""

@@ -3,9 +3,9 @@
 Each block of pod addresses (IPv4 or IPv6) on another node has one route, which depends on the
 routing mode:
 
-- Overlay: to the VXLAN device, where a BPF program looks up the node. Host traffic uses the pod
-  gateway as its source, because other nodes reach that address through the tunnel. All routes share
-  one next hop, so that the kernel needs only one neighbour entry.
+- Overlay: to the VXLAN device, where a BPF program looks up the node. Host traffic uses the
+  node's own address as its source, or the pod gateway towards a node that masquerades its pods. All
+  routes share one next hop, so that the kernel needs only one neighbour entry.
 - Native: via the remote node's address. The source is this node's registered address, even if the
   device has others, because all nodes recognise it.
 - Native with a fallback: as native to the nodes in this node's subnet. The other blocks get the
@@ -89,15 +89,23 @@ class NativeMode:
 
 @dataclass(slots=True)
 class VxlanMode:
-    """Overlay routing: all routes lead into the VXLAN device."""
+    """Overlay routing: all routes lead into the VXLAN device.
+
+    Remote pods call this node's own address through the tunnel. A UDP server that is bound to all
+    addresses replies from the route's source, so that must match.
+    """
 
     device: int
     sources: dict[int, str] = field(default_factory=dict)
     """The host's source address for each IP version, once the pods' gateway is known."""
+    own: Mapping[int, str] = field(default_factory=dict)
+    """This node's addresses, which replace ``sources`` if a node has ``keeps_pod_addresses``."""
 
     def route_to(self, node: Node | None, block: Network) -> Route | None:
         """Return the route into the tunnel; None while the node has no address to send from."""
         source = self.sources.get(block.version)
+        if source and node and node.keeps_pod_addresses:
+            source = self.own.get(block.version) or source
         return Route(NEXT_HOP[block.version], self.device, source, onlink=True) if source else None
 
 

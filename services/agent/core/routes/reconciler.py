@@ -49,6 +49,7 @@ class RouteReconciler(Reconciler[Network, Route]):
         sources: Source addresses for host traffic by IP version, shared with ``routes``.
         applied: Routes that the table holds at the start.
         in_thread: Runs a method of the table in its worker thread.
+        own: The node's own addresses by IP version.
     """
 
     def __init__(
@@ -60,6 +61,7 @@ class RouteReconciler(Reconciler[Network, Route]):
         in_thread: Callable[..., Awaitable[Any]],
         *,
         nodes_complete: Callable[[], Awaitable[None]],
+        own: Mapping[int, str] | None = None,
     ) -> None:
         plan = Plan(routes.desired, applied, matches=matches_desired)
         super().__init__(
@@ -74,7 +76,7 @@ class RouteReconciler(Reconciler[Network, Route]):
         )
         self._nodes_complete = nodes_complete
         self._routes = routes
-        self._sources = sources
+        self._sources, self._own = sources, own or {}
         self._registered = asyncio.Event()
         self.drift = ReconciledDrift(
             "routes", self, table.read, in_thread, describe="the route to {}".format, state=_format_route
@@ -119,7 +121,7 @@ class RouteReconciler(Reconciler[Network, Route]):
 
     def set_encrypted(self, vxlan: int) -> None:
         """Route all remote blocks into this VXLAN device; 0: follow the routing mode again."""
-        way = VxlanMode(vxlan, self._sources) if vxlan else None
+        way = VxlanMode(vxlan, self._sources, self._own) if vxlan else None
         if way != self._routes.encrypted_way:
             self._routes.encrypted_way = way
             self.renew()
@@ -148,14 +150,20 @@ async def open_routes(
     try:
         table.known = applied = await worker.run(table.read)
         routes = routes_for(config, devices, sources)
-        yield RouteReconciler(routes, sources, table, applied, worker.run, nodes_complete=nodes_complete)
+        own = _own_addresses(config)
+        yield RouteReconciler(routes, sources, table, applied, worker.run, nodes_complete=nodes_complete, own=own)
     finally:
         await worker.run(table.close)
 
 
+def _own_addresses(config: Config) -> dict[int, str]:
+    return {4: config.ipv4, 6: config.ipv6}
+
+
 def routes_for(config: Config, devices: Callable[[], NodeDevices], gateways: dict[int, str]) -> Routes:
     """Return the desired routes of the configured routing mode, without any node yet."""
-    direct, tunnel = NativeMode({4: config.ipv4, 6: config.ipv6}, devices().net), VxlanMode(devices().vxlan, gateways)
+    own = _own_addresses(config)
+    direct, tunnel = NativeMode(own, devices().net), VxlanMode(devices().vxlan, gateways, own)
     if config.native_fallback is NativeFallback.ROUTES:
         return Routes(config.node, FallbackRouting(direct, lambda: devices().subnets), devices().net)
     if config.native_fallback is NativeFallback.TUNNEL:

@@ -28,10 +28,9 @@ _OFF_LINK: Final = (os.strerror(errno.ENETUNREACH), os.strerror(errno.EHOSTUNREA
 
 
 def _sources(config: Config, gateway4: str, gateway6: str) -> dict[int, str]:
-    """Return the source addresses of overlay routes, which are normally the pods' gateways.
+    """Return the source addresses of overlay routes to nodes without ``keeps_pod_addresses``.
 
-    Under the host firewall, remote pods call the node's own address through the tunnel. A UDP
-    server that is bound to all addresses replies from the route's source, so that must match.
+    Under the host firewall, their pods use the tunnel too (:class:`~.desired.VxlanMode`).
     """
     if not config.host_firewall:
         return {4: gateway4, 6: gateway6}

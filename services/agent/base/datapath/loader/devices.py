@@ -25,6 +25,7 @@ from typing import Final
 from cilia.abi.enums import DeviceRole, L3Kind
 from cilia.abi.structs import Device
 from cilia.contracts.encryption import DEVICES as WIREGUARD_DEVICES
+from cilia.kernel.datapath.features import reads_ipsec_policies
 from cilia.runtime.netlink.requests import (
     add_address,
     delete_address,
@@ -79,7 +80,7 @@ class NodeDevices:
     """Entries of cilia_devices."""
     hooked_names: tuple[str, ...] = ()
     has_ipsec: bool = False
-    """The host has IPsec policies. This is checked only if ``host_routing`` is ``auto``."""
+    """The host has IPsec policies that the programs cannot see. Only ``auto`` routing checks."""
     problems: tuple[str, ...] = ()
     repairs: int = 0
     """How often one of Cilia's own devices was found deleted or down."""
@@ -167,7 +168,7 @@ def _ensure_devices(
     mtus = {links[index].mtu_bytes for index in (host, net, vxlan) if index in links}
     if mtus != {mtu} or is_damaged or has_tunnel != bool(vxlan):
         host, net, vxlan = _own_devices(netlink, config, blocks, mtu, (host, net, vxlan), has_tunnel=has_tunnel)
-    if vxlan and config.host_firewall:
+    if vxlan:
         _accept_nodes_in_tunnel(netlink, vxlan)
     wireguard = tuple(index for index, link in links.items() if link.name in WIREGUARD_DEVICES)
     role = DeviceRole.UPLINK if encryption.has_uplinks else DeviceRole.IGNORED
@@ -297,12 +298,11 @@ def _set_sysctls(config: Config, devices: Iterable[str]) -> tuple[str, ...]:
             log.info("set sysctls for forwarding: %s", ", ".join(changed))
         for name in (HOST, NET, VXLAN) if config.pool6 else ():
             enable_ipv6(name)
-        if config.host_firewall:
-            loosen_rp_filter(VXLAN)
+        loosen_rp_filter(VXLAN)
     except OSError as error:
         return (str(error.strerror),)
     return ()
 
 
 def _has_ipsec(config: Config) -> bool:
-    return config.host_routing is HostRouting.AUTO and has_ipsec_policies()
+    return config.host_routing is HostRouting.AUTO and not reads_ipsec_policies() and has_ipsec_policies()

@@ -25,7 +25,7 @@ from tests.unit.agent.core.endpoint.test_store import pod
 from tests.unit.agent.maps import FakeObjects
 
 VAULT = pod(7, "vault")
-DEAD_BLOCK = ["10.2.0.0/24"]
+DEAD_NODE = ["10.2.0.0/24", "192.0.2.2/32"]
 
 
 @pytest.fixture(autouse=True)
@@ -97,8 +97,8 @@ async def test_new_pod_traffic_to_node_is_blocked_until_node_confirms_pod_ip_or_
     if restarts:
         cluster.restart()
     await cluster.run_a_while()
-    assert cluster.held() == DEAD_BLOCK
-    assert "default/vault and the pods on n2" in next(cluster.holds.warnings())
+    assert cluster.held() == DEAD_NODE
+    assert "default/vault and the pods and ports on n2" in next(cluster.holds.warnings())
     end(cluster)
     await cluster.run_a_while()
     assert (cluster.held(), list(cluster.holds.warnings())) == ([], [])
@@ -112,7 +112,7 @@ async def test_restarted_agent_blocks_half_created_pod_only_toward_nodes_unaware
     cluster.restart()
     assert cluster.held() == ["::/0", "::/0"]
     await cluster.run_a_while()
-    assert cluster.held() == DEAD_BLOCK
+    assert cluster.held() == DEAD_NODE
 
 
 @in_fake_time
@@ -132,7 +132,7 @@ async def test_pod_reusing_ip_waits_for_nodes_that_missed_previous_pods_removal(
     cluster.restart()
     cluster.confirming = ()
     await cluster.connect(replace(pod(8, "heir"), labels=("k8s:app=heir",)))
-    assert (cluster.questions[-1].previous_labels, cluster.held()) == ((VAULT.labels,), DEAD_BLOCK)
+    assert (cluster.questions[-1].previous_labels, cluster.held()) == ((VAULT.labels,), DEAD_NODE)
 
 
 @in_fake_time
@@ -142,7 +142,7 @@ async def test_pod_creation_without_policy_component_proceeds_only_in_small_clus
     await small.connect()
     with pytest.raises(TimeoutError):
         await asyncio.wait_for(large.connect(), 10)
-    assert (small.held(), large.held()) == (["10.4.0.0/24"], ["::/0"])
+    assert (small.held(), large.held()) == (["10.4.0.0/24", "192.0.2.4/32"], ["::/0"])
 
 
 @in_fake_time
@@ -151,7 +151,7 @@ async def test_drift_check_restores_deleted_map_entry_that_blocks_new_pod_traffi
     await cluster.connect()
     HoldMap(cluster.objects).replace(VAULT.id, {})
     assert [drift.total for _ in range(2) for drift in await cluster.holds.check_drift()] == [1, 0]
-    assert cluster.held() == DEAD_BLOCK
+    assert cluster.held() == DEAD_NODE
 
 
 @in_fake_time
@@ -176,7 +176,7 @@ async def test_large_holds_share_their_blocks_and_are_decoded_only_after_drift(m
         assert [drift.total for drift in await holds.check_drift()] == [0]
     HoldMap(cluster.objects).replace(7, dict(list(table.entries[7].items())[1:]))
     assert [drift.total for drift in await holds.check_drift()] == [1]
-    assert (len(cluster.held()), await table.is_intact()) == (1100, True)
+    assert (len(cluster.held()), await table.is_intact()) == (1101, True)
 
 
 async def test_full_map_keeps_previous_hold_and_tracks_entries_that_fitted():
@@ -206,7 +206,7 @@ async def test_new_pod_waits_for_its_own_host_policy_and_is_held_for_silent_host
     await cluster.connect()
     cluster.wait_for_policies.assert_awaited_once_with(5)
     for _ in range(2):
-        assert cluster.held() == [*DEAD_BLOCK, "10.3.0.0/24", "192.0.2.2/32"]
+        assert cluster.held() == sorted([*DEAD_NODE, "10.3.0.0/24"])
         cluster.restart()
         await cluster.run_a_while()
     cluster.dead.clear()

@@ -57,6 +57,16 @@ def test_policy_cidr_has_ipcache_entry_only_while_referenced(ipcache: Ipcache) -
     assert ipcache.desired.keys() == {*WORLD_LOCATIONS, Prefix(ip_to_int("192.0.2.1"))}
 
 
+def test_local_pod_is_advertised_as_before_a_restart_until_the_bgp_networks_are_known(ipcache: Ipcache) -> None:
+    advertised, hidden = Location(300, flags=IpcacheFlag.ADVERTISED), Location(300)
+    ipcache.adopt({prefix("10.1.0.5/32"): advertised})
+    for address in ("10.1.0.5", "10.1.1.5"):
+        ipcache.set_local(ip_to_int(address), Identity(300))
+    assert (at(ipcache, "10.1.0.5"), at(ipcache, "10.1.1.5")) == (advertised, hidden)
+    ipcache.set_advertised([prefix("10.1.1.0/24")])
+    assert (at(ipcache, "10.1.0.5"), at(ipcache, "10.1.1.5")) == (hidden, advertised)
+
+
 def test_remote_pod_ipcache_entry_has_its_node_as_tunnel_endpoint(ipcache: Ipcache) -> None:
     ipcache.feed_nodes({PEER: NODE2}, ())
     ipcache.feed_pods({key(1): row("10.2.0.5")}, ())

@@ -5,6 +5,7 @@ from pathlib import Path
 from typing import Any, cast
 
 import pytest
+from msgspec.structs import replace
 
 from cilia.abi import maps
 from cilia.abi.enums import GatewayFamily
@@ -144,10 +145,34 @@ async def test_node_changes_reach_every_subscriber_in_order(setting: Setting) ->
     ]
 
 
+async def test_other_nodes_keep_pod_addresses_only_while_the_own_row_says_so_too(setting: Setting) -> None:
+    own, seen = Node(NodeName("node1"), "192.0.2.1"), dict[NodeName, Node]()
+    setting.subsystem.nodes_changed.subscribe(lambda upserts, _: seen.update(upserts))
+    async with running(setting.subsystem.loops()["nodes"]):
+        setting.tables["nodes"].commit({N2: replace(NODE2, keeps_pod_addresses=True)})
+        for sequence, keeps in enumerate((False, True, False), 2):
+            row = replace(own, keeps_pod_addresses=keeps)
+            setting.tables["nodes"].commit({own.name: row}, sequence=sequence)
+            await until(lambda row=row: seen.get(own.name) == row)
+            assert seen[N2].keeps_pod_addresses == keeps
+
+
+async def test_node_registers_again_while_its_row_lacks_a_flag_that_an_older_ipam_dropped(
+    setting: Setting, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(module, "RENEW_SECONDS", 0.01)
+    loops, own = setting.subsystem.loops(), Node(NodeName("node1"), "192.0.2.1")
+    async with running(loops["nodes"]), running(loops["registration renewal"]):
+        setting.tables["nodes"].commit({own.name: own})
+        async with running(loops["registration"]):
+            await until(lambda: setting.bus.asked.count("RegisterNode") >= 3)
+
+
 def test_agent_runs_separate_sync_loop_for_each_cluster_state_table(setting: Setting) -> None:
     loops = setting.subsystem.loops()
     tables = {f"table {name}" for name in ("nodes", "endpoints", "addresses", "resolved", "prefixes", "pools")}
     others = {"nodes", "pools", "registration", "envoy presence", "blocks", "spare blocks", "pod changes"}
+    others.add("registration renewal")
     assert loops.keys() == tables | others
 
 

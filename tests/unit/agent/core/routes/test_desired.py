@@ -3,6 +3,7 @@
 from ipaddress import ip_network
 
 import pytest
+from msgspec.structs import replace
 
 from cilia.contracts.ids import NodeName
 from cilia.contracts.tables import Node
@@ -87,6 +88,12 @@ def test_overlay_routes_wait_for_source_address() -> None:
     way.sources[4] = "10.9.0.1"
     routes.renew()
     assert routes.take_changes() == {ip_network("10.1.1.0/26"): TUNNEL._replace(source="10.9.0.1")}
+
+
+def test_overlay_route_has_the_nodes_own_address_as_source_only_if_the_peer_keeps_pod_addresses() -> None:
+    routes, peer = Routes(ME, VxlanMode(7, {4: "10.1.0.1"}, {4: "192.0.2.1"})), row(A, "192.0.2.2", "10.1.1.0/26")
+    assert feed(routes, replace(peer, keeps_pod_addresses=True)) == {"10.1.1.0/26": TUNNEL._replace(source="192.0.2.1")}
+    assert feed(routes, peer) == {"10.1.1.0/26": TUNNEL}
 
 
 def test_overlay_routes_ignore_node_address_change() -> None:

@@ -84,12 +84,12 @@ def test_egress_ip_block_of_the_nodes_does_not_open_their_gateways():
     assert (verdicts(text, OWN, egress=True), verdicts(text, GATEWAY, egress=True)) == ({True}, {False})
 
 
-@pytest.mark.parametrize("routing", ["vxlan:8472", "native"])
-def test_explain_uses_the_gateway_of_a_named_node_only_as_the_source_in_a_tunnel(routing):
+@pytest.mark.parametrize(("routing", "keeps"), [("vxlan:8472", False), ("vxlan:8472", True), ("native", False)])
+def test_explain_uses_the_gateway_of_a_named_node_only_as_the_source_in_a_tunnel(routing, keeps):
     labels, engine = frozenset({REMOTE_NODE, REMOTE_NODE._replace(source="node-cidr", key="10.0.0.0/16")}), Engine()
     engine.apply([IdentityPut(POD, POD_LABELS), IdentityPut(NODE, labels)])
-    row = Node("n1", "192.0.2.1", pod_cidrs=("10.0.1.0/24",), routing=routing)
+    row = Node("n1", "192.0.2.1", pod_cidrs=("10.0.1.0/24",), routing=routing, keeps_pod_addresses=keeps)
     directory = ClusterDirectory((), [row], engine.labels, addresses={str(GATEWAY): AddressLabels(canonical(labels))})
     node, pod = PeerSelector(name="n1"), PeerSelector(name=str(POD))
-    assert (resolve_ends(engine, node, pod, directory)[0].peer.identity == NODE) is (routing != "native")
+    assert (resolve_ends(engine, node, pod, directory)[0].peer.identity == NODE) is (routing != "native" and not keeps)
     assert resolve_ends(engine, pod, node, directory)[1].peer.identity != NODE

@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 from pyroute2.netlink.rtnl.ifinfmsg import ifinfmsg
 
-from cilia.runtime.netlink.requests import IFF_NOARP, IFF_UP, RTM_DELLINK, RTM_NEWLINK
+from cilia.runtime.netlink.requests import IFF_NOARP, IFF_UP, RTM_DELLINK, RTM_NEWADDR, RTM_NEWLINK
 from cilia.runtime.netlink.rtnetlink import Request, attributes
 from cilia.runtime.netlink.tc import RTM_NEWQDISC, TCA_EGRESS_BLOCK, TCA_INGRESS_BLOCK, TCMSG, TcBlocks
 from services.agent.base.config import Config, RoutingMode
@@ -66,6 +66,8 @@ class Kernel:
     def call(self, kind: int, flags: int, body: bytes) -> None:
         if self.refuse:
             raise OSError(self.refuse, os.strerror(self.refuse))
+        if kind == RTM_NEWADDR:
+            return
         if kind == RTM_NEWQDISC:
             self.bind(body)
             return
@@ -108,6 +110,8 @@ def kernel(monkeypatch: pytest.MonkeyPatch) -> Kernel:
     monkeypatch.setattr(module, "read_addresses", made.read_addresses)
     monkeypatch.setattr(module, "enable_forwarding", lambda *_, **__: [])
     monkeypatch.setattr(module, "enable_ipv6", lambda _: None)
+    monkeypatch.setattr(module, "loosen_rp_filter", lambda _: None)
+    monkeypatch.setattr(module, "reads_ipsec_policies", lambda: False)
     monkeypatch.setattr(module, "has_ipsec_policies", lambda: False)
     monkeypatch.setattr(module, "read_links", made.read_links)
     return made
