@@ -15,6 +15,7 @@
 #include "lib/emit/pmtu.h"
 #include "lib/emit/route.h"
 #include "lib/fast/parse.h"
+#include "lib/lookup/ipsec.h"
 #include "lib/lookup/route.h"
 #include "lib/parse/cursor.h"
 #include "lib/parse/l4.h"
@@ -39,7 +40,7 @@ __noinline int route_fast(struct __sk_buff *ctx)
 	__u32 protocol, offset, zero = 0;
 	struct route *route = bpf_map_lookup_elem(&cilia_fast_route, &zero);
 
-	if (!route || !is_in_frame(ctx, ipv4 + 1))
+	if (!route || !is_in_frame(ctx, ipv4 + 1) || !may_bypass_stack(ctx))
 		return FAST_MISS;
 	if (ethernet->h_proto == bpf_htons(ETH_P_IP)) {
 		map_ipv4(&route->source, ipv4->saddr);

@@ -57,7 +57,7 @@ static __always_inline __u32 source_ifindex_of(struct __sk_buff *ctx, const stru
 static __always_inline bool may_get_other_path(__u32 identity)
 {
 	return (has_egress_gateway && is_external_identity(identity)) ||
-	       (has_host_firewall && is_remote_node(identity));
+	       (overlay_ifindex && is_remote_node(identity));
 }
 
 /* Return true if a packet arrives where this side of its flow is expected: on the same device and,
@@ -271,8 +271,7 @@ __noinline enum stage stage_conntrack(struct __sk_buff *ctx, struct pipeline *st
 	packet->is_known = entry != NULL;
 	if (entry && unlikely(is_host_nat_entry(entry)) && is_arriving_reply(packet))
 		return STAGE_HOST_NAT;
-	if (packet->hook == HOOK_FROM_UPLINK &&
-	    returns_through_host(ctx, packet, entry, lookup->from))
+	if (packet->hook == HOOK_FROM_UPLINK && returns_through_host(ctx, state, entry))
 		return pass_to_host(ctx, state);
 	if (may_reply_to_envoy(packet, entry, lookup->from) && is_reply_to_envoy(ctx, packet))
 		return conclude(ctx, state, send_to_envoy(ctx, packet, 0));

@@ -17,6 +17,7 @@
 #include "lib/ct/host_nat.h"
 #include "lib/ct/next_hop.h"
 #include "lib/emit/pmtu.h"
+#include "lib/lookup/ipsec.h"
 #include "lib/lookup/locate.h"
 #include "lib/lookup/route.h"
 #include "lib/lookup/router.h"
@@ -28,6 +29,7 @@
 #include "maps/conntrack.h"
 #include "maps/external.h"
 #include "maps/identity.h"
+#include "maps/ipcache.h"
 #include "maps/metrics.h"
 #include "maps/nat.h"
 #include "maps/next_hop.h"
@@ -86,16 +88,35 @@ __noinline int choose_routed_hop(struct __sk_buff *ctx, struct pipeline *state,
 	return is_left_to_host(&state->route) ? NEXT_HOP_HOST : NEXT_HOP_ROUTE;
 }
 
+/* Return true if the overlay hides the address of a local pod from other machines. */
+__noinline bool is_hidden_pod(const struct address *address)
+{
+	struct ipcache_info known = {};
+
+	if (address)
+		lookup_tunnel_node(address, &known);
+	return !(known.flags & IPCACHE_ADVERTISED);
+}
+
+/* Return true if a packet from an uplink opens a flow to a pod's own address, although the overlay
+ * asks nobody to route it here. The host's firewall decides such a flow. */
+static __always_inline bool is_uninvited(const struct pipeline *state, const struct ct_entry *entry)
+{
+	return yields_to_host && !is_native &&
+	       (!entry || is_reopening(entry, &state->packet, state->ct.from)) &&
+	       !state->nat_port && is_hidden_pod(&state->packet.destination);
+}
+
 /* Return true if a packet from an uplink has to reach its pod through the host's stack. `entry` is
  * NULL for an unknown flow. NodePort flows never use the stack. */
-static __always_inline bool returns_through_host(struct __sk_buff *ctx, const struct packet *packet,
-						 struct ct_entry *entry, __u32 from)
+static __always_inline bool
+returns_through_host(struct __sk_buff *ctx, const struct pipeline *state, struct ct_entry *entry)
 {
-	if (packet->frontend_port)
+	if (state->packet.frontend_port)
 		return false;
-	if (!routes_in_bpf)
+	if (!may_bypass_stack(ctx) || is_uninvited(state, entry))
 		return true;
-	if (entry && next_hop_of(side_of(entry, !from)).kind == NEXT_HOP_HOST)
+	if (entry && next_hop_of(side_of(entry, !state->ct.from)).kind == NEXT_HOP_HOST)
 		return true;
 	return (!entry || is_closed(entry)) && was_translated_on_bridge(ctx);
 }
@@ -119,7 +140,7 @@ __noinline int route_packet(struct __sk_buff *ctx, struct pipeline *state)
 		nat_key_of(packet, &key);
 		flow = lookup_external(&key);
 	}
-	if (!flow && !routes_in_bpf)
+	if (!flow && !may_bypass_stack(ctx))
 		return route->status = ROUTE_NONE;
 	if (flow && flow->way == WAY_LOCAL) {
 		copy_address(&route->source, &flow->outer.local);

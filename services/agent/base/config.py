@@ -92,7 +92,9 @@ class HostRouting(StrEnum):
     """Path of the flows between pods and the host's uplinks (docs/guides/hosts.md)."""
 
     AUTO = "auto"
-    """Like ``bpf``, except for flows that IPsec policies or the host's own NAT may apply to."""
+    """Like ``bpf``, except for flows that IPsec policies or the host's own NAT may apply to, and
+    for flows from outside to pod addresses that the overlay does not advertise.
+    """
     BPF = "bpf"
     """Flows bypass the host's stack and its firewall."""
     STACK = "stack"
@@ -206,7 +208,7 @@ class Config(Struct, frozen=True, kw_only=True):
     """Interval of the garbage collection that removes expired conntrack and NAT entries."""
     endpoint_lockdown_on_policy_overflow: bool = False
     """Drop all traffic of the pods whose policy does not fit into the BPF maps, until it fits. If
-    false, they keep their previous policy.
+    false, they lose withdrawn permissions and get no new ones.
     """
     policy_deny_response: DenyResponse = DenyResponse.NONE
     """Response to packets that egress policy denies. With ``icmp``, the client fails at once."""

@@ -8,14 +8,25 @@ import pytest
 
 from cilia.abi.enums import DeviceRole
 from cilia.cli.localcluster.mesh import routing_of
-from laboratory.balancing.clients import REFUSED, ClientPath, Target, outcome
+from laboratory.balancing.clients import REFUSED, ClientPath, Target, distinct_flow, outcome
 from laboratory.balancing.manifests import TARGET_PORT
+from laboratory.bgp.manifests import POD_NETWORKS, advertisement, cluster_config, peer_config
 from laboratory.faults import firewalls
 from laboratory.policies import Policies
 from laboratory.wait import block_until
 from services.agent.core.balancer.frontends import Kind
-from tests.cluster.hosts.checks import ailment, connectivity_test, failed, failures, sources, usual_ways, ways_to
+from tests.cluster.hosts.checks import (
+    ailment,
+    connectivity_test,
+    failed,
+    failures,
+    sources,
+    usual_ways,
+    wait_until_working,
+    ways_to,
+)
 from tests.cluster.hosts.layouts import add_addresses, cable, new_machine, run, wait_for_role
+from tests.cluster.routing.test_masquerade import known_route
 
 pytestmark = pytest.mark.cluster
 
@@ -154,6 +165,41 @@ def test_host_ipsec_policy_applies_to_pod_traffic(site, firewall, undo):
     subprocess.run([*policy, "flush"], check=True)
     firewall(firewalls.USUAL)
     block_until(lambda: not failures([blocked], seconds=1))
+
+
+def test_ipsec_policy_that_is_added_while_the_agent_is_down_applies_to_open_and_new_flows(site, firewall, undo):
+    firewall(firewalls.KUBE_PROXY)
+    _, blocked, *_ = to_world(site)
+    block_until(lambda: not failures([blocked], seconds=1))  # so that the neighbour is known
+    flow = undo.enter_context(closing(distinct_flow(blocked, seconds=1)))
+    flow.ask()
+    site.cluster.kill("agent/node1")
+    undo.callback(site.cluster.restart, "agent/node1")
+    heard = site.backends.heard(site.world)
+    run(site.node, f"xfrm policy add dst {site.world.ipv4} dir out action block")
+    undo.callback(run, site.node, "xfrm policy flush")
+    with pytest.raises(TimeoutError):
+        flow.ask()
+    assert failures([blocked], seconds=1)
+    assert site.backends.heard(site.world) == heard
+
+
+def test_forward_chain_decides_connections_from_outside_to_a_pod_that_the_overlay_does_not_advertise(
+    site, firewall, undo
+):
+    if routing_of(site.cluster) != "overlay":
+        pytest.skip("native routing asks the network to route to pods")
+    pod = site.web[0]
+    undo.enter_context(known_route(site.cluster, pod, site.node))
+    ways, heard = ways_to(site.world, *pod.addresses), site.backends.heard(pod)
+    assert len(failures(ways, seconds=0.3)) == len(ways)
+    assert site.backends.heard(pod) == heard
+    site.services.store(cluster_config(), peer_config(), advertisement(POD_NETWORKS))
+    wait_until_working(ways)
+    site.services.delete_all()
+    block_until(lambda: failures(ways[:1], seconds=0.3))
+    firewall(firewalls.KUBE_PROXY)
+    assert failures(ways, datagram_bytes=1200) == {}
 
 
 @pytest.mark.parametrize("backend", ["web1", "web2"])

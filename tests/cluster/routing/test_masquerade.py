@@ -12,6 +12,7 @@ import pytest
 from cilia.cli.localcluster.cluster import LocalCluster
 from cilia.cli.localcluster.external_host import BRIDGE_PORT
 from cilia.cli.localcluster.machine import Machine
+from laboratory.faults.firewalls import KUBE_PROXY, USUAL, set_firewall
 from laboratory.traffic.bulk_transfer import transfer
 from laboratory.wait import wait_until
 from services.agent.base.datapath.loader.nat_ports import ephemeral_ports, masquerade_ports
@@ -167,9 +168,13 @@ def known_route(cluster: LocalCluster, pod: Machine, node: Machine) -> Iterator[
 
 
 async def test_direct_external_connection_to_pod_ip_is_not_masqueraded(shared: LocalCluster, peers: Peers) -> None:
-    with known_route(shared, peers.client, peers.host):
-        async with answering([peers.client]):
-            assert await reached(peers.external_host, peers.client) == set(WAYS)
+    set_firewall(peers.host.network, USUAL if is_native(shared) else KUBE_PROXY)
+    try:
+        with known_route(shared, peers.client, peers.host):
+            async with answering([peers.client]):
+                assert await reached(peers.external_host, peers.client) == set(WAYS)
+    finally:
+        set_firewall(peers.host.network, USUAL)
 
 
 async def test_non_masquerade_cidr_sees_pod_source_ips(shared: LocalCluster, peers: Peers) -> None:

@@ -34,6 +34,7 @@ from cilia.runtime.diagnostics.metrics import Metrics
 from cilia.runtime.errors import Refused, Unavailable
 from cilia.runtime.net.spans import family_of
 from cilia.runtime.process.lifecycle import Loop
+from services.agent.base.address import prefix
 from services.agent.base.config import Config
 from services.agent.base.datapath.kernel import Kernel
 from services.agent.base.datapath.netlink.notifications import Subject
@@ -369,4 +370,10 @@ def _read_files(directory: Path, names: Collection[str]) -> Passwords:
 
 def open_bgp(core: Core, group: Group, announced: AnnouncementsSubsystem) -> BgpSubsystem:
     """Open the feature."""
+
+    def open_pods(row: Announcements) -> None:
+        if not row.unknown:
+            core.ipcache.reconciler.set_advertised(prefix(each) for export in row.exports for each in export.networks)
+
+    announced.changed.subscribe(open_pods)
     return group.add(BgpSubsystem(core.config, core.kernel, announced, core.balancer))
