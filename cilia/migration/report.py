@@ -18,6 +18,7 @@ from cilia.migration.fields import source_of, subject_of
 from cilia.migration.gateways import check_gateways
 from cilia.migration.objects import check_objects, list_objects
 from cilia.migration.parsed import parse_valid
+from cilia.migration.services import check_external_ips
 from cilia.migration.values.convert import convert
 from cilia.migration.values.given import Installation
 from cilia.migration.workloads import Workloads, configured_pools, implied_pod, node_addresses
@@ -75,6 +76,7 @@ def _check_all(objects: Sequence[Field], values: Mapping[str, Any]) -> list[Migr
     joint = [
         *(each for check in (check_admission, check_gateways) for each in check(objects, values, workloads)),
         *check_reach(objects, values),
+        *check_external_ips(objects, values),
     ]
     subjects = {each.subject for each in joint}
     return joint + [

@@ -131,7 +131,7 @@ async def run_replica(config: Config, resolver: EngineResolver, parse: Parse) ->
                 "form": form.choose,
                 "host versions": hosts.assigner.run,
                 "vault": secrets.vault.run,
-                "applied": partial(report_applied, informer),
+                "applied": partial(report_applied, informer, secrets.count_applied),
                 "restores": RestoreLog(etcd, keys).run,
                 "watches": WatchServer(resources, *make_views(bus, informer, inspector)).run,
             },
