@@ -43,6 +43,8 @@ async def serve_requests(listen: str, credentials: Path, renew: Renew, handlers:
     for path, handler in handlers.items():
         application.router.add_post(path, handler)
     tls, (host, _, port) = Credentials(credentials).server_context(), listen.rpartition(":")
+    if not port.isdecimal():
+        raise BadConfig("listen", listen, reason="must be host:port")
     runner = web.AppRunner(application, access_log=None, shutdown_timeout=1, keepalive_timeout=10)
     await runner.setup()
     try:
