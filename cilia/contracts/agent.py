@@ -18,6 +18,7 @@ from cilia.contracts.messages import Count, Empty, Message
 from cilia.contracts.networks import NetworkMembership
 from cilia.contracts.node_health import NodeHealth
 from cilia.contracts.pod_pools import NO_CHOICE, PoolChoice
+from cilia.contracts.realisation import Postponed
 from cilia.contracts.tables import PolicyEntry, PolicyKey
 
 
@@ -200,6 +201,8 @@ class PolicyEnforced(Empty, frozen=True, omit_defaults=True):
 
     obstacles: dict[Identity, str] = {}
     """Why the policy of a local identity does not work yet."""
+    postponed: Postponed | None = None
+    """Set while the node enforces all denials of its policies, but not all permissions."""
 
 
 class EndpointState(StrEnum):

@@ -48,6 +48,10 @@ class Delta(Row, Generic[K, V], frozen=True):
     """The same operation changed other shards too, as a policy change does. The subscriber collects
     the deltas until the beacon that immediately follows them.
     """
+    caution: int = 0
+    """In ``resolved``: the latest revision whose new permissions may have to wait for other nodes
+    (:class:`~.realisation.Grants`); 0 if there was none.
+    """
 
 
 class DeltaBatch(Row, Generic[K, V], frozen=True):

@@ -20,9 +20,63 @@ class WaitRealised(Message, frozen=True):
     revision: Revision
     timeout_seconds: float = 10.0
     keys: tuple[str, ...] | None = None
-    """The objects of the change. If set, also wait for what they depend on, such as secrets and
-    addresses, and do not wait for other objects that a node cannot apply.
+    """The objects of the change; by default, those that ``revision`` stored. The wait includes what
+    they depend on, such as secrets and addresses. If set, it leaves out other objects that a node
+    cannot apply.
     """
+
+
+class Grants(Message, frozen=True):
+    """The pods for which a subject's new policy lifts a denial, in one direction.
+
+    The denial must stay while the other end's node may allow what its own new policy denies.
+    """
+
+    subject: Identity
+    egress: bool
+    peers: tuple[Identity, ...] | None = None
+    """None means any pod of the cluster."""
+
+
+class PeerLimits(Message, frozen=True):
+    """What the policies of some lagging peers do to their flows with some subjects."""
+
+    subjects: tuple[Identity, ...]
+    egress: bool
+    """The direction, seen from the subjects."""
+    peers: tuple[Identity, ...]
+    ports: tuple[tuple[int, int, int, int], ...]
+    """IP protocol, port, number of leading port bits, and limits: 0 allows, 15 denies, and other
+    values allow under conditions. The longest match applies.
+    """
+
+
+class LaggingPeers(Message, frozen=True):
+    """The peers of some :class:`Grants` that have a pod on a node that lacks ``revision``."""
+
+    revision: Revision
+    """The newest revision that changed policies."""
+    since: Revision = Revision(0)
+    """``limits`` is valid only for subjects' policies of at least this revision."""
+    limits: tuple[PeerLimits, ...] = ()
+    """Peers that allow everything are left out."""
+    nodes: tuple[NodeName, ...] = ()
+    """Some of the lagging nodes."""
+    are_too_many: bool = False
+    """``limits`` is empty, because too many peers lag."""
+    retry_seconds: float = 0.0
+    """Minimum delay before the request is repeated."""
+
+
+class Postponed(Message, frozen=True):
+    """A node keeps denials that its policies have lifted, because other nodes lag."""
+
+    checked: Revision
+    """The denials hit only flows that this revision denies at their other end; 0 if they may hit
+    allowed flows.
+    """
+    is_for_all_pods: bool = False
+    """The node lifts no denial of any pod, not even for a new identity."""
 
 
 class WaitKnown(Message, frozen=True):
@@ -39,6 +93,10 @@ class WaitKnown(Message, frozen=True):
     """Respond with :class:`ConfirmingNodes`, without waiting for any agent."""
     previous_labels: tuple[tuple[str, ...], ...] = ()
     """With ``list_confirming``: the label sets that the pod's addresses had before."""
+    grants: tuple[Grants, ...] = ()
+    """Respond with ``lagging`` for these, without waiting for any agent. ``identity`` is unused."""
+    max_peers: int = 0
+    """With ``grants``: the maximum number of lagging peers to describe."""
 
 
 class NodeRealised(Message, frozen=True):
@@ -75,6 +133,8 @@ class ConfirmingNodes(Realised, frozen=True):
     """Nodes that would let forbidden traffic pass until they know the pod's addresses."""
     open_hosts: tuple[NodeName, ...] = ()
     """While the host firewall is on: those of ``confirming`` that have no host policy."""
+    lagging: LaggingPeers | None = None
+    """The response to ``grants``."""
 
 
 class Acknowledgement(Message, frozen=True):
@@ -92,6 +152,8 @@ class Acknowledgement(Message, frozen=True):
     """Unix time in ns."""
     capacity: int = 0
     """Maximum number of entries in the node's policy map; 0 if not reported."""
+    postponed: Postponed | None = None
+    """Set while the node enforces all denials of its policies, but not all permissions."""
 
 
 POLICY_WAIT = Call("policy", "wait", WaitRealised, Realised, KUBERNETES | OBSERVERS)

@@ -104,6 +104,8 @@ class Changelog(Generic[K, V]):
         self.log_start = 0
         """The log holds every change in (log_start, sequence]."""
         self.leading = False
+        self.caution = 0
+        """The value of ``Delta.caution``. The component sets it before it commits that revision."""
         self._log_limit = log_limit
         self._log: dict[str, deque[tuple[int, Rows[K, V]]]] = {}
         self._order: deque[tuple[int, str]] = deque()  # keys of the log, the oldest first
@@ -323,7 +325,9 @@ class Changelog(Generic[K, V]):
                 tuple([(key, row) for key, row in each.changes.items() if row is not None]) if each.changes else ()
             )
             removes = tuple([key for key, row in each.changes.items() if row is None]) if each.changes else ()
-            delta = Delta(self.epoch, each.previous, self.sequence, upserts, removes, together=together)
+            delta = Delta(
+                self.epoch, each.previous, self.sequence, upserts, removes, together=together, caution=self.caution
+            )
             outgoing.append(Outgoing(shard, delta, each.traceparent, each.packed))
         return outgoing
 

@@ -87,6 +87,8 @@ class SubscribedShard(Generic[K, V]):
         """
         self.changed_at = (0, 0)
         """The rows are those of every position from this one up to :attr:`position`."""
+        self.caution = 0
+        """No change of the rows after this sequence needs caution (``Delta.caution``)."""
         self.is_urgent = False
         """A reader waits for the shard to catch up, so its request is not delayed."""
         self._beacons_behind = 0
@@ -136,6 +138,8 @@ class SubscribedShard(Generic[K, V]):
         """Apply or buffer a delta, and return the resulting changes."""
         if (abs(delta.epoch), delta.sequence) <= self.position and self.complete:
             return []
+        if delta.caution > self.sequence:
+            self.caution = max(self.caution, delta.caution)
         if self._is_next(delta):
             self._newest_seen = max(self._newest_seen, (abs(delta.epoch), delta.sequence))
             upserts = dict(delta.upserts)
@@ -243,6 +247,8 @@ class SubscribedShard(Generic[K, V]):
         self.epoch, self.complete, self.suspect = snapshot.epoch, True, False
         removes = snapshot.removes if snapshot.since else tuple(key for key in self.rows if key not in snapshot.upserts)
         change = self._apply(snapshot.sequence, snapshot.upserts, removes, full=not snapshot.since)
+        if change.upserts or change.removes:  # a snapshot does not tell which revisions it spans
+            self.caution = max(self.caution, snapshot.sequence)
         return [change, *self._apply_buffered()]
 
     def forget(self) -> Change[K, V]:

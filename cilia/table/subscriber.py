@@ -136,6 +136,11 @@ class TableSubscriber(Generic[K, V]):
         known = self._shards.shards.get(shard)
         return known.rows if known is not None else {}
 
+    def caution(self, shard: str) -> int:
+        """Return a sequence after which no change of a shard needs caution (``Delta.caution``)."""
+        known = self._shards.shards.get(shard)
+        return known.caution if known is not None else 0
+
     @property
     def shards(self) -> Iterable[str]:
         """The names of all tracked shards, including those that are not loaded yet."""

@@ -94,6 +94,6 @@ def _encode_parts(delta: Delta[K, V], blocks: list[tuple[Block, Block]]) -> list
     batch = random.getrandbits(32)
     head = (delta.epoch, delta.previous, delta.sequence)
     return [
-        encode((*head, array(upserts), array(removes), part, len(blocks), batch, delta.together))
+        encode((*head, array(upserts), array(removes), part, len(blocks), batch, delta.together, delta.caution))
         for part, (upserts, removes) in enumerate(blocks)
     ]

@@ -115,7 +115,7 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "A policy does not fit into the BPF maps on {{ $labels.instance }}."
-          description: The pods keep their previous policy, or are locked down. Select fewer peers or ports, or raise the agent's setting maps.policy.
+          description: The pods get no new permissions, or are locked down. Select fewer peers or ports, or raise the agent's setting maps.policy.
       - alert: CiliaHostPolicyNotEnforced
         expr: sum by (instance) (cilia_host_firewall_state{state!~"Open|Confirmed"}) > 0
         for: 10m

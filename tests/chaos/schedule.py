@@ -17,6 +17,8 @@ from tests.chaos.world import DENYING_GROUP, STEADY_GROUP, WATCHED, Role, Rule
 FAULTS_SECONDS: Final = 14.0
 """Time of a round in which faults and changes begin."""
 MAX_FAULTS: Final = 7
+MOVES: Final = 8
+"""How often a round moves a denial to the other end of its flows."""
 SHORT_SECONDS: Final = (0.2, 1.5)
 LONG_SECONDS: Final = (7.0, 11.0)
 """Longer than every timer of the driver's cluster: a silent node is stale after 2 s, a leader
@@ -143,6 +145,7 @@ def plan_round(seed: int, number: int, kinds: Collection[Kind], shape: Shape, *,
     acts = [Act(round(chance.uniform(0, FAULTS_SECONDS), 2), what) for what in (*faults, *changes)]
     deaths = [act.at for act in acts if isinstance(act.what, Fault) and act.what.kind is Kind.DEAD_AGENT]
     acts += [act for at in deaths for act in _new_foes(chance, at, shape)]
+    acts += _moving_denial(chance, shape)
     return tuple(sorted(acts, key=lambda act: act.at))
 
 
@@ -152,6 +155,16 @@ def _new_foes(chance: Random, death: float, shape: Shape) -> Iterator[Act]:
     for slot, before in enumerate((None, Place(node, Role.FRIEND))):
         yield Act(max(0, death - 2), PodChange(DENYING_GROUP, slot, before))
         yield Act(death + 1 + slot, PodChange(DENYING_GROUP, slot, Place(node, Role.FOE)))
+
+
+def _moving_denial(chance: Random, shape: Shape) -> Iterator[Act]:
+    """Place a foe, and move its denial back and forth between its own rules and its server's."""
+    group = chance.choice([group for group in range(shape.groups) if group not in WATCHED])
+    yield Act(0.0, PodChange(group, 0, Place(chance.choice(shape.nodes), Role.FOE)))
+    rules = [Rule.FOES_KEEP_AWAY, chance.choice((Rule.FRIENDS, Rule.ALL_BUT_FOES))]
+    first = chance.randrange(2)
+    for number, at in enumerate(sorted(chance.uniform(0, FAULTS_SECONDS) for _ in range(MOVES)), first):
+        yield Act(round(at, 2), PolicyChange(group, rules[number % 2]))
 
 
 def _change(chance: Random, shape: Shape) -> PolicyChange | PodChange:

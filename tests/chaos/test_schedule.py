@@ -1,8 +1,8 @@
 """Tests that a chaos schedule depends only on its seed and contains the requested faults."""
 
 from tests.chaos.driver import SHAPE
-from tests.chaos.schedule import Act, Fault, Kind, plan_round
-from tests.chaos.world import STEADY_GROUP
+from tests.chaos.schedule import Act, Fault, Kind, PolicyChange, plan_round
+from tests.chaos.world import STEADY_GROUP, Rule
 
 ROUNDS = range(1, 60)
 
@@ -28,6 +28,13 @@ def test_chaos_schedule_contains_exactly_requested_fault_kinds() -> None:
 def test_chaos_schedule_can_cycle_through_one_fault_kind_per_round() -> None:
     acts = [act for number in range(len(Kind)) for act in plan_round(1, 1 + number, Kind, SHAPE, each=True)]
     assert [act.what.kind for act in acts if isinstance(act.what, Fault)] == sorted(Kind)
+
+
+def test_every_chaos_round_moves_a_denial_between_a_foe_and_its_server() -> None:
+    for acts in rounds(5):
+        rules = {act.what.rule for act in acts if isinstance(act.what, PolicyChange)}
+        assert Rule.FOES_KEEP_AWAY in rules
+        assert rules & {Rule.FRIENDS, Rule.ALL_BUT_FOES}
 
 
 def test_chaos_schedule_is_time_ordered_and_never_changes_control_group_pods() -> None:

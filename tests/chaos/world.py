@@ -28,18 +28,20 @@ class Role(StrEnum):
 
 
 class Rule(StrEnum):
-    """Clients that a server's policy admits, as senders and as receivers."""
+    """Clients that a group's policy lets talk to its server, as senders and as receivers."""
 
     FRIENDS = "friend"
     FOES = "foe"
     ALL_BUT_FOES = "all but foes"
     """The entity ``cluster`` is allowed, and a deny rule selects the foes."""
+    FOES_KEEP_AWAY = "all, but foes keep away"
+    """The server allows everything, and the foes' own rules deny it."""
     ALL = "all"
     """There is no policy."""
 
     def admits(self, role: Role) -> bool:
         """Tell whether clients of a role come through."""
-        if self is Rule.ALL_BUT_FOES:
+        if self in (Rule.ALL_BUT_FOES, Rule.FOES_KEEP_AWAY):
             return role is Role.FRIEND
         return self is Rule.ALL or self.value == role.value
 

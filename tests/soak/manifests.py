@@ -10,10 +10,13 @@ from laboratory.kubernetes.gateway_api import gateway, route
 from tests.cluster.host_firewall.scene import host_policy, rule
 from tests.cluster.mesh.rules import clusterwide, in_shop
 
-PLAIN, FILTERED, EDITED, ADMIN_DENIED, ADMIN_EDITED, ADMIN_ACCEPTED = PORTS = range(8080, 8086)
+PLAIN, FILTERED, EDITED, ADMIN_DENIED, ADMIN_EDITED, ADMIN_ACCEPTED, MOVED = PORTS = range(8080, 8087)
 """All servers listen on all these ports. FILTERED has HTTP rules."""
-SWITCHES = ("port", "http", "dns", "admin", "host")
-"""The rules that edits open and close."""
+SWITCHES = ("port", "http", "dns", "admin", "host", "moved")
+"""The rules that edits open and close. ``moved`` opens MOVED at the server and closes it at the
+client, so that its path is never allowed.
+"""
+DISCARD = 9
 PARTNER = ("198.51.100.20", "2001:db8:100::20")
 """Addresses of the external host that pods reach through the egress gateway."""
 GATEWAY = ("203.0.113.9", "2001:db8:80::9")
@@ -49,7 +52,7 @@ def east_policies(east, west, opened):
 
     friends = {"fromEndpoints": [role("friend", east)]}
     api = [
-        rule(PLAIN, ADMIN_DENIED, ADMIN_EDITED, *if_open("port", EDITED), **friends),
+        rule(PLAIN, ADMIN_DENIED, ADMIN_EDITED, *if_open("port", EDITED), *if_open("moved", MOVED), **friends),
         rule(PLAIN, fromEndpoints=[role("friend", west)]),
         *if_open("http", http("/beta/.*", **friends)),
     ]
@@ -65,6 +68,7 @@ def east_policies(east, west, opened):
         in_shop("api", app("api"), ingress=api),
         in_shop("web", app("web"), ingress=[rule(PLAIN, fromEntities=["cluster"])]),
         in_shop("crawler", app("crawler"), egress=crawler),
+        in_shop("client", app("client"), egressDeny=[rule(DISCARD, *if_open("moved", MOVED))], **NO_DEFAULT_DENY),
         admin,
         host_policy(ingress=[rule(PLAIN, *if_open("host", EDITED), **friends)], egress=[{}]),
         *_for_many_pods(east),

@@ -13,6 +13,7 @@ from tests.soak.manifests import (
     EDITED,
     FILTERED,
     GATEWAY,
+    MOVED,
     PLAIN,
 )
 from tests.soak.parts import EDGE, NEXT_HOP, NODES, WEST, between, dns_over_tcp, machine, proxy, replica, through_edge
@@ -104,6 +105,7 @@ def all_paths(site):
         Path("pod: TCP", True, to("api", get, client, PLAIN), api),
         Path("pod: UDP", True, to("api", echo, client, PLAIN), api, 0.1),
         Path("pod: edited port", "port", to("api", handshake, client, EDITED), api),
+        Path("pod: moved denial", False, to("api", handshake, client, MOVED), pause_seconds=0.02),
         Path("pod: stranger", False, to("api", handshake, stranger, FILTERED)),
         Path("Service: TCP", True, to("web", get, client, 80), web),
         Path("Service: UDP", True, to("web", echo, client, 80), web, 0.1),

@@ -18,12 +18,16 @@ APPS: Final = ("a", "b", "c", "d")
 POLICIES: Final = ("p1", "p2", "p3")
 FILES: Final = ("f1", "f2")
 """Policies in the watched directory."""
+MOVING: Final = "m1"
+"""The policy whose denial moves between the ends of a flow."""
 EXPOSED: Final = ("s1", "s2", "s3")
 MAX_PODS: Final = 10
 FIRST_PODS: Final = 4
 """Pods that are there from the beginning."""
 MIN_PAUSE, MAX_PAUSE = 0.3, 6.0
 """Range of the mean interval between user actions, in seconds."""
+QUICK_PAUSE: Final = 0.01
+"""Mean interval between changes that do not wait for each other."""
 MAX_ORDER_SECONDS: Final = 30.0
 """Maximum interval between two orders about encryption."""
 MAX_FAULT_SECONDS: Final = 60.0
@@ -103,7 +107,12 @@ def draw(seed: int, minutes: float, nodes: int, replicas: int, kinds: Sequence[s
     routing = [Act(0.0, "native")] if seed // 2 % 2 else []
     orders = () if seed % 3 else _encryption(chance, seconds)
     acts = chain(
-        routing, _people(chance, seconds, names), _faults(chance, seconds, processes, kinds), exposures, orders
+        routing,
+        _people(chance, seconds, names),
+        _faults(chance, seconds, processes, kinds),
+        exposures,
+        orders,
+        _moves(chance, seconds),
     )
     return tuple(sorted(acts, key=_time))
 
@@ -138,6 +147,18 @@ def _rule(chance: Random) -> str:
     entity = chance.choice(("", "", "", "cluster-", "cluster-", "all-"))
     peers = chance.sample(APPS, chance.randrange(bool(entity), len(APPS)))
     return f"{chance.choice(APPS)}{chance.choice('<>')}{entity}{','.join(sorted(peers))}"
+
+
+def _moves(chance: Random, seconds: float) -> Iterator[Act]:
+    """Yield changes that move a denial between a flow's ends, some of them in quick succession."""
+    client, server = chance.choice(APPS), chance.choice(APPS)
+    egress = (f"{client}>cluster-{server}", f"{client}>{chance.choice(APPS)}", f"{client}>all-")
+    ingress = (f"{server}<cluster-{client}", f"{server}<{chance.choice(APPS)}", f"{server}<all-")
+    pause, at, places = 2 * chance.uniform(MIN_PAUSE, MAX_PAUSE), 0.0, cycle((False, True))
+    while (at := at + chance.expovariate(1 / chance.choice((pause, pause, QUICK_PAUSE)))) < seconds:
+        denials, others = (egress, ingress) if next(places) else (ingress, egress)
+        rules = [chance.choice(denials[:2]), *chance.choices(others, (1, 1, 6), k=chance.randrange(2))]
+        yield Act(at, "apply", (MOVING, "+".join(rules)))
 
 
 def _encryption(chance: Random, seconds: float) -> Iterator[Act]:

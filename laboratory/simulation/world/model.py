@@ -1,8 +1,8 @@
 """A deliberately simple model of pods and policies, which gives a simulation's expected verdicts.
 
 While requests are in flight, a policy or label has several possible values. A flow *may* pass if
-some combination of values allows it at each end, and *must* pass if all do. The ends are evaluated
-separately, because two nodes do not switch to a new policy at the same instant.
+one combination of policies allows it at both ends, and *must* pass if all do. Only a relabelled pod
+may have its old labels at one end and its new labels at the other.
 """
 
 import json
@@ -110,19 +110,18 @@ class Model:
 
     def may_pass(self, source: Pod, destination: Pod, port: int) -> bool:
         """Return True if some possible combination of policies and labels allows a flow."""
-        return all(True in end for end in self._verdicts(source, destination, port))
+        return any(any(egress) and any(ingress) for egress, ingress in self._verdicts(source, destination, port))
 
     def must_pass(self, source: Pod, destination: Pod, port: int) -> bool:
         """Return True if every possible combination of policies and labels allows a flow."""
         if self.may_cut_absent and source.node != destination.node and self.absent & {source.node, destination.node}:
             return False
-        return not any(False in end for end in self._verdicts(source, destination, port))
+        return all(all(egress + ingress) for egress, ingress in self._verdicts(source, destination, port))
 
-    def _verdicts(self, source: Pod, destination: Pod, port: int) -> tuple[set[bool], set[bool]]:
-        """Return the possible verdicts of a flow's egress, and those of its ingress."""
+    def _verdicts(self, source: Pod, destination: Pod, port: int) -> list[tuple[tuple[bool, ...], tuple[bool, ...]]]:
+        """Return for each combination of policies the egress and ingress verdicts, by labels."""
         policies = tuple(tuple(each.in_force()) for each in self.policies.values())
-        egress, ingress = set[bool](), set[bool]()
-        for sender, receiver in product(source.app.in_force(), destination.app.in_force()):
-            egress |= verdicts(policies, sender, receiver, port, egress=True)
-            ingress |= verdicts(policies, receiver, sender, port, egress=False)
-        return egress, ingress
+        apps = list(product(source.app.in_force(), destination.app.in_force()))
+        ends = [(sender, receiver, True) for sender, receiver in apps]
+        ends += [(receiver, sender, False) for sender, receiver in apps]
+        return [(each[: len(apps)], each[len(apps) :]) for each in verdicts(policies, tuple(ends), port)]

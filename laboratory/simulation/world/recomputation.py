@@ -98,9 +98,9 @@ def _policies(values: Mapping[str, bytes], model: Model) -> Iterator[str]:
         stored = (
             None
             if value is None
-            else msgspec.json.decode(msgspec.json.decode(value, type=PolicyObject).document)["spec"]
+            else msgspec.json.decode(msgspec.json.decode(value, type=PolicyObject).document)["specs"]
         )
-        if stored not in [rule and rule.spec() for rule in register.stored()]:
+        if stored not in [rule and rule.specs() for rule in register.stored()]:
             yield f"policy {name} is {stored}, though one of {register.stored()} was stored last"
 
 

@@ -7,6 +7,9 @@ entries that the earlier one added.
 A change of the shared rules is one change, of the subject SHARED_RULES. A node with affected pods
 acknowledges either that subject or each of their identities.
 
+A node may acknowledge a revision while it postpones some of its permissions, until other nodes have
+acknowledged too. It counts as late for as long as that may deny a flow that the revision allows.
+
 Every replica receives all acknowledgements, so any replica can report progress. A newly started
 replica does not know which nodes were lagging, so each node has to confirm its state once.
 """
@@ -19,10 +22,11 @@ from itertools import repeat
 from typing import Final
 
 from cilia.contracts.ids import Identity, NodeName, Revision
-from cilia.contracts.realisation import Acknowledgement, NodeRealised, Realised
+from cilia.contracts.realisation import Acknowledgement, NodeRealised, Postponed, Realised
 from cilia.contracts.shared_rules import SHARED_RULES
 from cilia.contracts.shared_sets import is_shared_set
 from cilia.runtime.concurrency.time_slice import Steps
+from services.policy.realisation.cautions import Cautions
 from services.policy.realisation.placement import IdentityPlacement, endpoint_counter
 from services.policy.realisation.sequences import HostSequences, Sequences, SharedSetVersions, Subjects
 
@@ -92,6 +96,8 @@ class RealisationLedger:
         self._unsettled: dict[Identity, list[Revision]] = {}
         """Each subject's changes, in order, that some of its nodes may not enforce yet."""
         self._unproven: set[NodeName] = set()
+        self.postponed: dict[NodeName, Postponed] = {}
+        self.cautions = Cautions(self._is_settled_until)
         self.absent: set[NodeName] = set()
         """The nodes whose pods a rebuilt etcd lacks. Any policy may apply to those pods."""
         self._nodes: dict[NodeName, Sequences] = {}
@@ -108,6 +114,20 @@ class RealisationLedger:
     def is_settled(self) -> bool:
         """Whether all nodes are known to enforce all recorded policy changes."""
         return not self._unsettled
+
+    def _is_settled_until(self, revision: Revision) -> bool:
+        return not (self._unproven or self.absent) and all(each[0] > revision for each in self._unsettled.values())
+
+    def postpones(self, node: NodeName, revision: Revision) -> bool:
+        """Return True if a node may still deny a flow that a revision allows."""
+        return node in self.postponed and self.postponed[node].checked < max(1, min(revision, self.newest))
+
+    def record_postponed(self, node: NodeName, postponed: Postponed | None) -> None:
+        """Record what a node postpones, if anything."""
+        if postponed is None:
+            self.postponed.pop(node, None)
+        else:
+            self.postponed[node] = postponed
 
     @property
     def unproven(self) -> frozenset[NodeName]:
@@ -127,7 +147,8 @@ class RealisationLedger:
     def record_confirmed(self, node: NodeName, revision: Revision, realised_ns: int) -> None:
         """Record that a node enforces all policy up to a revision."""
         here = dict.fromkeys(self._places.on(node) & self._unsettled.keys(), revision)
-        self.acknowledge(Acknowledgement(node, here | {SHARED_RULES: revision}, 0, realised_ns))
+        here[SHARED_RULES] = revision
+        self.acknowledge(Acknowledgement(node, here, 0, realised_ns, postponed=self.postponed.get(node)))
         self.set_holders.record_confirmed(node, revision)
         if revision >= self.start_revision:
             self._unproven.discard(node)
@@ -151,6 +172,7 @@ class RealisationLedger:
         self._times.clear()
         self._timed_subjects.clear()
         self._identities.clear()
+        self.cautions = Cautions(self._is_settled_until)
         self._by_policies, self._by_identities = AffectedSubjects(), AffectedSubjects()
         self._newest = newest
         self.start_revision = self._forgotten = revision
@@ -230,6 +252,10 @@ class RealisationLedger:
         before[SHARED_RULES], node.shared = Revision(node.shared), max(node.shared, now.get(SHARED_RULES, 0))
         self.set_holders.acknowledge(ack.node, now)
         self.hosts.acknowledge(ack.node, now)
+        for revision, times in self._times.items() if ack.node in self.postponed else ():
+            if ack.node in times and self.postpones(ack.node, revision):
+                times[ack.node] = max(times[ack.node], ack.realised_ns)
+        self.record_postponed(ack.node, ack.postponed)
         oldest = min(map(before.get, now, repeat(0)), default=0)
         for revision, subjects in reversed(self._timed_subjects.items()):
             if revision <= oldest:
@@ -245,6 +271,7 @@ class RealisationLedger:
         self._nodes.pop(node, None)
         self.set_holders.forget(node)
         self._unproven.discard(node)
+        self.postponed.pop(node, None)
         for times in self._times.values():
             times.pop(node, None)
 
@@ -261,12 +288,14 @@ class RealisationLedger:
         Args:
             excused: Nodes that lack only changes that do not matter to the caller.
         """
-        late = (yield from self.find_lagging_nodes(revision)) - excused
+        late = yield from self.find_late_nodes(revision, excused)
         changed = self._changes.get(revision) or RevisionChange(Subjects(self._places.counts), 0)
         return (yield from self._progress(revision, changed, late, _affected(revision, changed, self._by_policies)))
 
     def has_realised(self, node: NodeName, revision: Revision) -> bool:
         """Return True if a node has acknowledged all recorded changes up to ``revision``."""
+        if self.postpones(node, revision):
+            return False
         for each in self._unsettled.get(SHARED_RULES, ()):
             if each <= revision and self._lacks_shared(node, each, self._by_policies):
                 return False
@@ -290,7 +319,7 @@ class RealisationLedger:
         late = {node for node in candidates if holders.is_behind(node, changed.subjects, revision)}
         late.update(self.hosts.find_behind(changed.subjects, revision))
         for node in (yield from self._places.nodes_with(subjects)):
-            if self._behind(node, subjects, revision):
+            if self._behind(node, subjects, revision) or self._admits_no_identity(node):
                 late.add(node)
             yield
         if SHARED_RULES in subjects:
@@ -300,6 +329,8 @@ class RealisationLedger:
     def knows_identity(self, node: NodeName, identity: Identity) -> bool:
         """Return True if a node's enforced policy includes an identity's last change."""
         revision, changed = self._identities.get(identity, UNCHANGED)
+        if changed.subjects and self._admits_no_identity(node):
+            return False
         if any(each.is_behind(node, changed.subjects, revision) for each in (self.set_holders, self.hosts)):
             return False
         if SHARED_RULES in changed.subjects and self._lacks_shared(node, revision, self._by_identities):
@@ -307,6 +338,9 @@ class RealisationLedger:
         if len(changed.subjects) <= FEW_SUBJECTS:
             return not self._behind(node, frozenset(changed.subjects), revision)
         return not any(subject in changed.subjects for subject in self._behind(node, self._places.on(node), revision))
+
+    def _admits_no_identity(self, node: NodeName) -> bool:
+        return node in self.postponed and self.postponed[node].is_for_all_pods
 
     def _lacks_shared(self, node: NodeName, revision: Revision, affected: AffectedSubjects) -> bool:
         """Return True if a pod of a node may lack the change of the shared rules at a revision."""
@@ -335,6 +369,26 @@ class RealisationLedger:
             yield
         storing = max(0, changed.stored_ns - since) / 1e6 if since else 0.0
         return Realised(revision, not late, tuple(nodes), tuple(sorted(late)), storing)
+
+    def find_late_nodes(self, revision: Revision, excused: Set[NodeName]) -> Steps[set[NodeName]]:
+        """Return the nodes that lack a change up to ``revision``, or postpone its permissions."""
+        late = (yield from self.find_lagging_nodes(revision)) - excused
+        return late.union(node for node in self.postponed if self.postpones(node, revision))
+
+    def find_lagging_subjects(self, revision: Revision) -> Steps[tuple[set[NodeName], set[Identity]]]:
+        """Return the nodes that may lack a denial up to ``revision``, and the subjects of those."""
+        unproven, subjects = frozenset(self._unproven), set[Identity]()
+        nodes = unproven | (yield from self.find_lagging_nodes(revision))
+        for node in nodes:
+            here = self._places.on(node)
+            if node in unproven:
+                subjects.update(here)
+            else:
+                subjects.update(self._behind(node, self._unsettled.keys(), revision))
+                for each in self._unsettled.get(SHARED_RULES, ())[-KEPT_CHANGES - 1 :]:
+                    subjects.update(filter(self._by_policies.of(each).__contains__, here))
+            yield
+        return set(nodes), subjects
 
     def find_lagging_nodes(self, revision: Revision) -> Steps[set[NodeName]]:
         """Return the nodes that lack a change up to ``revision``. Drop fully acknowledged

@@ -38,6 +38,7 @@ MANY_NODES: Final = 64
 """If more nodes than this are late, they are polled only once acknowledgements stop arriving."""
 RESTORE_POLL_SECONDS: Final = 0.1
 """Delay between two checks while this replica recovers from an etcd restore."""
+POSTPONES: Final = "new permissions wait until the other nodes enforce the denials of the change"
 
 
 @dataclass(frozen=True, slots=True)
@@ -82,13 +83,14 @@ class RevisionWaiter:
                         await self._poll_nodes(late, revision, on_stuck)
         except TimeoutError:
             progress = await self.progress(revision, excused)
-            known = {node: reasons[node] for node in progress.stragglers if reasons.get(node)}
+            known = {node: POSTPONES for node in progress.stragglers if self.ledger.postpones(node, revision)}
+            known |= {node: reasons[node] for node in progress.stragglers if reasons.get(node)}
             return replace(progress, complete=False, reasons=summarize_reasons(known))
 
     async def _find_late(self, revision: Revision, excused: Set[NodeName]) -> list[NodeName]:
         """Return the stragglers of :meth:`progress`, without the cost of describing all nodes."""
-        late = await run_sliced(self.ledger.find_lagging_nodes(revision), is_short=True)
-        return sorted((late | self.ledger.unproven) - excused)
+        late = await run_sliced(self.ledger.find_late_nodes(revision, excused), is_short=True)
+        return sorted(late | (self.ledger.unproven - excused))
 
     async def stragglers(self, timeout_seconds: float) -> tuple[NodeName, ...]:
         """Return the nodes that lack the newest revision after a wait."""
@@ -176,9 +178,12 @@ class RevisionWaiter:
     ) -> None:
         """Ask nodes whether they enforce all policy up to a revision."""
         revision, delay_seconds = max(revision, self.ledger.start_revision), 0.05
+        postponed = dict(self.ledger.postponed)
 
         def report(node: NodeName, outcome: PolicyEnforced | Failure) -> None:
             nonlocal delay_seconds
+            if isinstance(outcome, PolicyEnforced) and self.ledger.postponed.get(node) is postponed.get(node):
+                self.ledger.record_postponed(node, outcome.postponed)  # else an acknowledgement may be newer
             if isinstance(outcome, PolicyEnforced) and not outcome.obstacles:
                 self.ledger.record_confirmed(node, revision, time.time_ns())
             elif isinstance(outcome, PolicyEnforced) and on_stuck:

@@ -3,6 +3,9 @@
 The pod's own agent requests the confirmations (services/agent/core/endpoint/holds.py). A node that
 lags still enforces policies that were replaced or deleted, so those count for it too. If this
 replica does not have those policies, the lagging node must confirm every pod.
+
+A new pod has no old denials to keep (services/agent/core/policy/postponement.py). If a change may
+have moved one of its denials to the other end, all lagging nodes must therefore confirm it.
 """
 
 import asyncio
@@ -29,6 +32,7 @@ from cilia.runtime.concurrency.notify import Wakeup
 from cilia.runtime.concurrency.time_slice import run_sliced
 from cilia.runtime.errors import Refused
 from services.policy.resolution.informer import PolicyInformer
+from services.policy.resolution.lagging_peers import LaggingPeerFinder
 from services.policy.resolution.parse_cache import ParseCache
 
 MAX_REPLACED_SPECS: Final = 256
@@ -36,6 +40,7 @@ POLL_SECONDS: Final = 0.3
 MANY_NODES: Final = 64
 """More nodes than this may need over POLL_SECONDS, so they are polled in the background."""
 LONG_POLL_SECONDS: Final = 10.0
+AWAITED_POLL_SECONDS: Final = 2.0
 
 
 class ConfirmingNodeFinder:
@@ -61,7 +66,8 @@ class ConfirmingNodeFinder:
         self._polling = asyncio.Lock()
         self._polled = (0, 0)
         """The ledger's start revision and number of unproven nodes before the latest poll."""
-        self._has_many_unproven = Wakeup()
+        self._needs_poll = Wakeup()
+        self._lagging = LaggingPeerFinder(informer, self._needs_poll.set)
         self._parsed = ParseCache()
         self._replaced = deque[Spec](maxlen=MAX_REPLACED_SPECS)
         """Specs that are gone from etcd, but perhaps not from every node."""
@@ -73,6 +79,8 @@ class ConfirmingNodeFinder:
             Refused: A label is invalid.
             Unavailable: This replica did not reach the requested revision in time.
         """
+        if request.grants:
+            return ConfirmingNodes(request.revision, True, lagging=await self._lagging.find(request))
         if not request.list_confirming:
             return ConfirmingNodes(**asdict(await self._wait_known(request)))
         try:
@@ -90,20 +98,36 @@ class ConfirmingNodeFinder:
             nodes |= informer.hosts.stored.nodes_with(versions)
         if ledger.was_changed_by_pods(request.identity):
             nodes.update((await run_sliced(ledger.progress_of_identity(request.identity))).stragglers)
+        revision = ledger.revision_of(request.identity)
+        if ledger.cautions.is_pending and await informer.turns.run(
+            partial(self._has_new_permissions, request.identity)
+        ):
+            newest, lagging = await self._lagging.find_nodes()
+            revision = max(revision, newest)
+            nodes.update(lagging)
         listed, hosts = tuple(sorted(nodes)), informer.hosts
         open_hosts = tuple(filterfalse(hosts.stored.versions_of, listed)) if hosts.is_enabled else ()
-        return ConfirmingNodes(
-            ledger.revision_of(request.identity), not nodes, confirming=listed, open_hosts=open_hosts
-        )
+        return ConfirmingNodes(revision, not nodes, confirming=listed, open_hosts=open_hosts)
+
+    def _has_new_permissions(self, identity: Identity) -> bool:
+        pod = self._informer.resolver.current().peer(identity)
+        return pod is not None and self._informer.ledger.cautions.concerns(pod)
 
     async def poll_many_nodes(self) -> None:
-        """Poll many unproven nodes until cancelled, if possible before new pods must ask them."""
+        """Poll nodes in the background until cancelled.
+
+        Many unproven nodes are polled before new pods must ask them, if possible. Nodes that an
+        agent waits for are polled because their acknowledgement may be lost.
+        """
         ledger = self._informer.ledger
         while True:
-            is_needed = await self._has_many_unproven.wait(LONG_POLL_SECONDS)
-            if (is_needed and ledger.unproven) or (ledger.newest and len(ledger.unproven - ledger.absent) > MANY_NODES):
+            is_needed = await self._needs_poll.wait(LONG_POLL_SECONDS)
+            unproven = ledger.unproven if is_needed else ledger.unproven - ledger.absent
+            if len(unproven) > MANY_NODES and (is_needed or ledger.newest):
                 await self._poll(LONG_POLL_SECONDS)
                 await asyncio.sleep(LONG_POLL_SECONDS)
+            elif is_needed:
+                await self._poll(AWAITED_POLL_SECONDS)
 
     async def _unconfirmed_nodes(self) -> frozenset[NodeName]:
         """Return the nodes that may enforce policies from before this replica started.
@@ -112,7 +136,7 @@ class ConfirmingNodeFinder:
         """
         ledger = self._informer.ledger
         if len(unproven := ledger.unproven) > MANY_NODES:
-            self._has_many_unproven.set()
+            self._needs_poll.set()
             return unproven
         async with self._polling:  # one poll serves all new pods
             while ledger.unproven and self._polled != (before := (ledger.start_revision, len(ledger.unproven))):

@@ -314,6 +314,9 @@ class PolicyInformer(BaseInformer):
                 is_by_pods=by_pods,
                 layered=resolved.layered,
             )
+        if resolved.subjects:
+            self.ledger.cautions.record(revision, resolved.shift)
+            self.resolved.changelog.caution = self.ledger.cautions.latest
         await time_slice.maybe_yield()
         if layout := _layout_in(events):
             was_shared, self.is_shared = self.is_shared, layout.shared_epoch == self.mirror.epoch

@@ -7,7 +7,7 @@ being computed again.
 
 from collections import Counter
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from itertools import count
 from typing import Final
 
@@ -26,11 +26,12 @@ from cilia.model.policy.engine.engine import Engine
 from cilia.model.policy.engine.layer7 import capacity_problem, listeners_in, standalone_entries
 from cilia.model.policy.engine.names import NameLists, names_by_spec, names_in
 from cilia.model.policy.engine.node_criteria import API_SERVER
-from cilia.model.policy.engine.options import Options
+from cilia.model.policy.engine.options import Mode, Options
 from cilia.model.policy.engine.reserved import labels_of_prefix
-from cilia.model.policy.engine.rules import Prefix, parse_prefix
+from cilia.model.policy.engine.rules import EVERYTHING, Policy, Prefix, parse_prefix
 from cilia.model.policy.engine.selectors import Peer, make_peer
 from cilia.model.policy.engine.service_peers import prefixes_behind
+from cilia.model.policy.engine.shifts import Shift
 from cilia.model.policy.explain.hosts import explain_with_hosts
 from cilia.model.policy.language.enforcement import KEY as ENFORCEMENT_KEY
 from cilia.model.policy.stored.directory import ClusterDirectory, RemoteRows
@@ -67,6 +68,7 @@ class DryRun:
         sizes: The numbers of entries of those subjects.
         provisional: The trial uses provisional identities for some prefixes.
         layered: The subjects that its change of the shared rules may affect.
+        shift: The permissions that it may grant or withdraw.
     """
 
     desired: DesiredPolicies
@@ -75,6 +77,7 @@ class DryRun:
     sizes: EntryCounts
     provisional: bool
     layered: frozenset[Identity]
+    shift: Shift
 
 
 @dataclass(frozen=True, slots=True)
@@ -189,12 +192,28 @@ class EngineResolver:
         if trial := self._find_adoptable(events):
             del self._trials[0]
             self.counters.trials_adopted += 1
-            return resolved_changes(trial.differences, trial.layered)
+            return replace(resolved_changes(trial.differences, trial.layered), shift=trial.shift)
         changes = list(self._translate(events))
         if self._trials and any(map(self._may_affect_policy, changes)):
             self.without_trials()
         self.counters.resolutions += any(isinstance(event, PolicyEvent) for event in events)
-        return resolved_changes(*self._apply(changes))
+        before = [self._engine.policy(event.key) for event in events if isinstance(event, PolicyEvent)]
+        resolved = resolved_changes(*self._apply(changes))
+        shift = self._find_shift(before)
+        if resolved.subjects and any(isinstance(each, engine.ServiceChanged) for each in changes):
+            shift.grants.add((EVERYTHING, True))  # toServices may select other pods
+        return replace(resolved, shift=shift)
+
+    def _find_shift(self, before: Iterable[Policy]) -> Shift:
+        """Compare the previous versions of some policies with those in the engine."""
+        shift = Shift()
+        if self._engine.audit or self._engine.mode is Mode.NEVER:  # no rule denies, so no flow can leak
+            return shift
+        for old in before:
+            if old.key == ENFORCEMENT_KEY:
+                shift.add_unknown(EVERYTHING)
+            shift.add_change(old.specs, self._engine.policy(old.key).specs)
+        return shift
 
     def _apply(self, changes: Iterable[engine.Event]) -> tuple[Differences, frozenset[Identity]]:
         differences = self._engine.apply(changes)
@@ -258,7 +277,8 @@ class EngineResolver:
         if place is not None:
             return self._trials[place]
         provisional = list(self._identities_missing(desired))
-        undo: list[engine.Event] = [engine.PolicyPut(self._engine.policy(key)) for key in desired]
+        replaced = [self._engine.policy(key) for key in desired]
+        undo: list[engine.Event] = [*map(engine.PolicyPut, replaced)]
         undo.append(engine.ModeSet(self._engine.mode, self._engine.audit, self._engine.home.peers))
         undo += (engine.IdentityRemoved(put.identity) for put in provisional)
         old_names = self._names_by_spec(desired)
@@ -281,7 +301,9 @@ class EngineResolver:
             problem = self._layer7_problem(desired, differences)
             sets_of = self._engine.shared_sets_of if self._engine.shared_sets.numbers else None
             sizes = EntryCounts(before, after, self._names_before(differences), new_names, problem, sets_of)
-        dry_run = DryRun(dict(desired), undo, differences, sizes, bool(provisional), layered)
+        dry_run = DryRun(
+            dict(desired), undo, differences, sizes, bool(provisional), layered, self._find_shift(replaced)
+        )
         self._trials.append(dry_run)
         return dry_run
 

@@ -15,6 +15,7 @@ from cilia.contracts.ids import Identity
 from cilia.contracts.tables import PolicyEntry, SubjectKey
 from cilia.model.policy.engine.differences import Difference, key_of
 from cilia.model.policy.engine.mapstate import Match
+from cilia.model.policy.engine.shifts import Shift
 from cilia.table.changelog import MANY_SHARDS
 from cilia.table.wire import BLOCK_ROWS, EMPTY, Block, Packed, encode, merge
 
@@ -37,12 +38,14 @@ class ResolvedChanges:
         subjects: The changed shards.
         layered: The subjects that the change of the shared rules, if any, may affect.
         rows: The new entries by key. A removed key maps to None.
+        shift: The permissions that the revision's rules may grant or withdraw.
     """
 
     subjects: frozenset[Identity] = frozenset()
     rows: Mapping[SubjectKey, PolicyEntry | None] = field(default_factory=dict)
     packed: "Mapping[str, SubjectChanges]" = field(default_factory=dict)
     layered: frozenset[Identity] = frozenset()
+    shift: Shift = field(default_factory=Shift)
 
     @property
     def count(self) -> int:

@@ -13,6 +13,7 @@ from cilia.contracts.identity_service import Published, PublishEndpoint, Withdra
 from cilia.contracts.ids import EndpointId, Identity, Incarnation, NodeName, Revision
 from cilia.contracts.ipam import Granted, GrowBlocks, Heartbeat, Registered, RegisterNode, TellAddresses
 from cilia.contracts.messages import Empty, Problem, ProblemCode, Revised
+from cilia.contracts.realisation import ConfirmingNodes, LaggingPeers, WaitKnown
 from cilia.contracts.tables import (
     ENDPOINTS,
     NODES,
@@ -81,9 +82,16 @@ class FakeControlPlane:
                     {"publish": (PublishEndpoint, self._publish), "withdraw": (WithdrawEndpoint, self._withdraw)},
                 )
             )
+            group.create_task(serve(self.bus, "policy", {"known": (WaitKnown, self._find_lagging)}))
             for publisher in self.publishers.values():
                 for loop in publisher.loops().values():
                     group.create_task(loop())
+
+    async def _find_lagging(self, request: WaitKnown) -> ConfirmingNodes:
+        """Report that no peer lags. New pods get no response, so their agent asks all nodes."""
+        if not request.grants:
+            raise Refused(Problem(ProblemCode.UNAVAILABLE, "this fake does not track identities"))
+        return ConfirmingNodes(request.revision, True, lagging=LaggingPeers(request.revision))
 
     def commit(self, table: str, upserts: Mapping[Any, Any], removes: tuple[Any, ...] = ()) -> Revision:
         self.revision += 1

@@ -228,14 +228,15 @@ async def test_agent_of_removed_node_registers_again_and_republishes_its_endpoin
     assert programs_of(node) == programs  # their variables are the same, so they are not loaded anew
 
 
-async def test_policy_exceeding_map_capacity_is_rejected_and_old_policy_stays(node: Node) -> None:
+async def test_policy_exceeding_map_capacity_is_reported_and_only_withdraws_permissions(node: Node) -> None:
     await node.start(maps_policy=8)
     web = await node.add_pod("web")
     many = {PolicyKey(False, Identity(0), 6, port, 16): PolicyEntry(False, 1) for port in range(10)}
-    node.owners.resolve(web["identity"], many)
+    egress = {key: entry for key, entry in ALLOW_ALL.items() if key.egress}
+    node.owners.resolve(web["identity"], many | egress)
     refusal = await until(lambda: policy_error(node))
-    assert refusal == f"policy of identity {web['identity']} needs 10 entries, but map cilia_policy has 6 free"
-    assert len((await node.call("policy-get", id=web["id"]))["rules"]) == len(ALLOW_ALL)
+    assert refusal == f"policy of identity {web['identity']} needs 11 entries, but map cilia_policy has 7 free"
+    assert len((await node.call("policy-get", id=web["id"]))["rules"]) == len(egress)
     node.owners.resolve(web["identity"], ALLOW_ALL)
     await until(lambda: policy_error(node), gone=True)
 

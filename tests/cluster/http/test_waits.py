@@ -48,6 +48,8 @@ def test_unusable_secret_blocks_only_the_waits_that_need_it(cluster, policies, c
 
     needy = policy("ingress", PUBLIC, name="tls", port=443, terminatingTLS={"secret": {"name": "tls"}})
     assert policies.cilia("apply", "-f", "-", text=needy).returncode == 0
+    without_keys = policies.cilia("policy", "wait", "--timeout=3")
+    assert (without_keys.returncode, "secret shop/tls is missing" in without_keys.stderr) == (3, True)
     apply(policies, policy("ingress", PUBLIC))
     cluster.pod("node2", "shop", "web-2", {"app": "web"})
     assert "secret shop/tls is missing" in stuck(policies, needy)

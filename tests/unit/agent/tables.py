@@ -25,6 +25,7 @@ class MirroredTable(Generic[K, V]):
         self._assembling: list[Change[K, V]] = []
         self.is_assembling = False
         """Changes reach the rows, but the reader gets them with a later commit."""
+        self.latest_caution = 0
         self._news = Broadcast()
         self.interest: set[str] = set()
 
@@ -88,6 +89,9 @@ class MirroredTable(Generic[K, V]):
 
     def sequence(self, shard: str) -> int:
         return self._sequences.get(shard, 0) if self._every or shard in self.interest else 0
+
+    def caution(self, _shard: str) -> int:
+        return self.latest_caution
 
     def rows(self, shard: str) -> Mapping[K, V]:
         return self._rows.get(shard, {}) if self.sequence(shard) else {}

@@ -185,11 +185,14 @@ class Api:
         if request.revision or request.needs is None:
             async with asyncio.timeout(request.timeout_seconds):
                 await self._policy.wait_revision(request.revision)
+                if request.needs is None:
+                    await self._policy.wait_permissions()
         if request.needs is not None:
             obstacles = {each: str(RulesNotInEnvoy(each)) for each in self._policy.unconfirmed}
             for find in self._policy.obstacle_finders:
                 obstacles |= await find(request.needs)
-            return PolicyEnforced(obstacles | {each: str(refusal) for each, refusal in self._policy.refused.items()})
+            obstacles |= {each: str(refusal) for each, refusal in self._policy.refused.items()}
+            return PolicyEnforced(obstacles, self._policy.postponements.state)
         for refusal in self._policy.refused.values():
             raise refusal
         if self._policy.unconfirmed:

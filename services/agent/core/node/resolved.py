@@ -113,6 +113,10 @@ class ResolvedPolicy(TableSubscriber[SubjectKey, PolicyEntry]):
             return super().rows(shard)
         return self._combined[shard].rows if shard in self._combined else {}
 
+    def caution(self, shard: str) -> int:
+        """Return a sequence after which no change of a shard's complete rows needs caution."""
+        return max(super().caution(shard), super().caution(SHARED) if self._is_layered(shard) else 0)
+
     def _host_rows(self, version: Identity) -> Mapping[SubjectKey, PolicyEntry]:
         """Return a host version's rows without the digest; none if they have other content."""
         rows, key = super().rows(str(version)), SubjectKey(version, VERSION_MARK)

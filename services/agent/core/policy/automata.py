@@ -39,6 +39,8 @@ class Automata:
         self._synchronize_rcu = synchronize_rcu
         self._wanted: dict[Identity, dict[int, _Source]] = {}
         self._failures: dict[int, str] = {}
+        self._written: dict[int, NamePatterns] = {}
+        """The patterns of the automata in the kernel, as far as this agent has seen them."""
         self._wakeup = Wakeup()
 
     def want(self, identity: Identity, entries: Iterable[PolicyEntry]) -> None:
@@ -72,6 +74,11 @@ class Automata:
         names = _patterns_of(self._wanted.get(identity, {}).get(automaton_of(entry), ()))
         return replace(entry, precedence=PolicyPrecedence.ALLOW.value, cookie=names[0][1] if names else 0, names=names)
 
+    def is_part_of(self, enforced: PolicyEntry, wanted: PolicyEntry) -> bool:
+        """Return True if one entry of a name rule is known to have only patterns of another."""
+        old, new = self._written.get(automaton_of(enforced), ()), self._all_wanted().get(automaton_of(wanted), ())
+        return bool(old) and {name for name, _ in old} <= {name for name, _ in _patterns_of(new)}
+
     async def check_drift(self) -> list[Drift]:
         """Check the maps for external changes, and schedule their repair."""
         if not self._maps.ids() or not await asyncio.to_thread(self._maps.may_have_drifted):
@@ -94,6 +101,8 @@ class Automata:
                 if not self._is_settled(number):
                     await self._write(number, names)
                     changed()
+                if self._maps.is_complete(number):
+                    self._written[number] = _patterns_of(names)
             await self._delete_unused(enforced)
 
     def _is_settled(self, automaton: int) -> bool:
@@ -121,6 +130,7 @@ class Automata:
             await self._synchronize_rcu()
             for number in candidates & unused():
                 self._maps.delete(number)
+                self._written.pop(number, None)
             self._failures.clear()  # they may fit now
             self.wake()
 

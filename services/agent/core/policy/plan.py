@@ -192,6 +192,24 @@ def plan_release(slot: int, realised: RealisedPolicy) -> Plan:
     return Plan((StoreVersion(slot, empty),), (AwaitGracePeriod(), *removes), {slot: RealisedPolicy(empty, {})}, 0)
 
 
+def plan_withdrawal(change: SlotChange) -> Plan:
+    """Plan to edit the active entries of a slot whose new policy does not fit.
+
+    The desired entries must allow a subset, so that every state in between does too.
+    """
+    slot, old, active = change.slot, change.realised.entries, change.realised.version.set
+    changed = {key: entry for key, entry in change.desired.items() if old.get(key) != entry}
+    version = replace(_next_version(change), set=active)
+    replaced = frozenset(key for key in old.keys() - change.desired.keys() if old[key].deny)
+    steps = [
+        *_removes(slot, active, old.keys() - change.desired.keys() - replaced),
+        PutEntries(slot, active, changed),
+        StoreVersion(slot, version),
+        *_removes(slot, active, replaced),
+    ]
+    return Plan(tuple(steps), (), {slot: RealisedPolicy(version, change.desired, change.realised.leftover)}, 0)
+
+
 def _update_in_place(change: SlotChange) -> tuple[list[Instruction], RealisedPolicy]:
     slot, realised = change.slot, change.realised
     version = realised.version

@@ -10,11 +10,13 @@ An identity's new policy is activated only when:
 - the policy has arrived completely;
 - the ipcache has the addresses of the peers that it selects;
 - the shared lists of peers and the DNS name patterns that it uses are in the BPF maps;
-- Envoy has its HTTP and TLS rules.
+- Envoy has its HTTP and TLS rules;
+- it is known which old denials must stay for now (:mod:`.postponement`).
 
 Until then, the identity keeps its previous policy, even across a restart. Without a previous
 policy, all its traffic is denied. A policy that does not fit into the map is retried when other
-entries are freed. With *lockdown*, its identity loses the previous policy in the meantime.
+entries are freed. In the meantime, its identity loses the permissions that it withdraws
+(:mod:`.withdrawal`), or with *lockdown* all permissions.
 """
 
 from collections.abc import Awaitable, Callable, Iterable, Mapping
@@ -22,6 +24,8 @@ from contextlib import AbstractContextManager, nullcontext, suppress
 from dataclasses import dataclass
 from itertools import filterfalse
 from typing import Final
+
+from msgspec.structs import replace
 
 from cilia.contracts.agent import RuleNeeds
 from cilia.contracts.ids import Identity, Revision
@@ -40,10 +44,12 @@ from services.agent.core.policy.maps import PolicyMaps
 from services.agent.core.policy.next_policies import NextPolicies, is_for_pods
 from services.agent.core.policy.peers import PeerAddresses
 from services.agent.core.policy.pending import PendingGroups, PolicyDelays
-from services.agent.core.policy.plan import Plan, SlotChange, plan, plan_release
+from services.agent.core.policy.plan import Plan, SlotChange, plan, plan_release, plan_withdrawal
+from services.agent.core.policy.postponement import FindLagging, Postponements
 from services.agent.core.policy.proxied import NoProxy, ProxyRules
 from services.agent.core.policy.refusals import Refusal, Refusals
 from services.agent.core.policy.shared_sets import SharedSets
+from services.agent.core.policy.withdrawal import without_withdrawn
 
 SHARD_WAIT_SECONDS: Final = 0.2
 """How long to wait for a shard before checking that its identity is still needed."""
@@ -74,6 +80,7 @@ class PolicyReconciler(SlotContents):
         automata: Automata,
         acknowledge: Acknowledge,
         synchronize_rcu: SynchronizeRcu,
+        find_lagging: FindLagging,
     ) -> None:
         super().__init__(maps, automata, synchronize_rcu)
         self._resolved = resolved
@@ -94,7 +101,16 @@ class PolicyReconciler(SlotContents):
         self.locks_down = False
         """Deny all traffic of a refused identity, instead of keeping its older policy."""
         self.proxy: ProxyRules = NoProxy()
-        self._next = NextPolicies(resolved, self, automata=automata, sets=self._sets, proxy=lambda: self.proxy)
+        self.postponements = Postponements(resolved, find_lagging, self.slot_identities().values())
+        self.postponements.changed.subscribe(self._prepare_again)
+        self._next = NextPolicies(
+            resolved,
+            self,
+            automata=automata,
+            sets=self._sets,
+            postponements=self.postponements,
+            proxy=lambda: self.proxy,
+        )
         self.unconfirmed: set[Identity] = set()
         """Identities whose policy is in the kernel, but not yet in Envoy."""
         self.obstacle_finders: list[Callable[[RuleNeeds], Awaitable[dict[Identity, str]]]] = []
@@ -200,6 +216,10 @@ class PolicyReconciler(SlotContents):
         while self._pending.contains_any(waited & self._wanted):
             await self._progress.wait()
 
+    async def wait_permissions(self) -> None:
+        """Wait until no kept denial hits an allowed flow. The caller must set a timeout."""
+        await self._progress.wait_until(lambda: not self.postponements.delays_flows)
+
     def peers_known(self) -> None:
         """Wake the loop, because the ipcache has addresses that a policy may be waiting for."""
         self._wakeup.set()
@@ -247,6 +267,8 @@ class PolicyReconciler(SlotContents):
             for identity in free - self._wanted - self.pinned:
                 self._release_slot(identity)
             await self._release_sets()
+            if self.postponements.take_news():
+                await self._acknowledge({})
 
     async def run_automata(self) -> None:
         """Keep the automata of the policies' name patterns in the kernel, until cancelled."""
@@ -290,6 +312,11 @@ class PolicyReconciler(SlotContents):
                 self.release(number)
             await self._acknowledge(dict.fromkeys(unused, Revision(0)))
 
+    def _prepare_again(self, identities: Iterable[Identity]) -> None:
+        for identity in identities:
+            self._next.request_again(identity)
+            self._enqueue([identity])
+
     def _enqueue(self, identities: Iterable[Identity]) -> None:
         self._pending.add(identities)
         self._wakeup.set()
@@ -320,6 +347,7 @@ class PolicyReconciler(SlotContents):
         self.realised.update(sequences)
         for identity in filterfalse(is_shared_set, sequences):
             self._next.peers.mark_enforced(identity)
+            self.postponements.mark_enforced(identity, sequences[identity])
             self.proxy.mark_enforced(identity)
         self.counters.hand_overs += bool(steps.after)
         self.counters.identities += len(steps.after)
@@ -330,8 +358,30 @@ class PolicyReconciler(SlotContents):
         for refusal in refused:
             if self.refused.needs_lockdown(refusal, self.cleanups.entries):
                 self._lock_down(refusal.identity)
-        if news:
+            elif self.refused.needs_withdrawal(refusal, self.cleanups.entries):
+                self._withdraw(refusal.identity)
+        if self.postponements.take_news() or news:
             await self._acknowledge(news)
+
+    def _withdraw(self, identity: Identity) -> None:
+        """Take from a refused identity what its newest policy withdraws, or else everything."""
+        change = self._next.build_change(identity)
+        old = change.realised.entries
+        if is_shared_set(identity):
+            kept = {key: entry for key, entry in change.desired.items() if key in old}
+        else:
+            kept = without_withdrawn(old, change.desired, self._automata.is_part_of)
+        if kept == old:
+            return
+        if len(kept.keys() - old.keys()) > self._free_entries + sum(
+            not old[key].deny for key in old.keys() - kept.keys()
+        ):
+            self._lock_down(identity)
+            return
+        steps = plan_withdrawal(replace(change, desired=kept))
+        self._apply(steps)
+        self._requeue_set_users({identity} if is_shared_set(identity) else set(), steps)
+        self._retry_refused()
 
     def _lock_down(self, identity: Identity) -> None:
         """Empty a refused identity's slot. That needs no free entry, and denies open flows too."""

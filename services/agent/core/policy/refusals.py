@@ -34,7 +34,7 @@ class Refusals(dict[Identity, Refusal]):
                 log.error("%s; the node keeps its previous host policy", refusal)
             elif known[refusal.identity] is None:
                 keeps = self._in_force(refusal.identity) and not self._loses_policy(refusal)
-                log.error("%s; the identity %s", refusal, "keeps its previous policy" if keeps else "is locked down")
+                log.error("%s; the identity %s", refusal, "gets no new permissions" if keeps else "is locked down")
             self[refusal.identity] = refusal
         return any(was and is_shared_set(each) and each not in self for each, was in known.items())
 
@@ -50,8 +50,16 @@ class Refusals(dict[Identity, Refusal]):
         Args:
             freeing: Entries that cleanups are about to free. A cleanup ends with another attempt.
         """
+        return self._loses_policy(refusal) and self._outlasts(refusal, freeing)
+
+    def needs_withdrawal(self, refusal: Refusal, freeing: int) -> bool:
+        """Return True if an identity must lose the permissions that its newest policy withdraws."""
+        return not is_host_version(refusal.identity) and self._outlasts(refusal, freeing)
+
+    def _outlasts(self, refusal: Refusal, freeing: int) -> bool:
+        """Return True if an older policy is enforced, and no pending cleanup ends the refusal."""
         is_passing = isinstance(refusal, PolicyDoesNotFit) and 0 < refusal.wanted - refusal.free <= freeing
-        return self._loses_policy(refusal) and not is_passing and self._in_force(refusal.identity)
+        return not is_passing and self._in_force(refusal.identity)
 
     def _loses_policy(self, refusal: Refusal) -> bool:
         if is_host_version(refusal.identity):  # a lockdown has no probation

@@ -3,6 +3,7 @@
 import logging
 import time
 from collections.abc import Callable, Collection, Iterable, Mapping
+from functools import partial
 
 import msgspec
 
@@ -11,7 +12,7 @@ from cilia.abi.enums import AutomatonLimit
 from cilia.bus import Bus
 from cilia.contracts.agent import LoopName, LoopStatus
 from cilia.contracts.ids import Identity, NodeName, Revision
-from cilia.contracts.realisation import Acknowledgement
+from cilia.contracts.realisation import Acknowledgement, Postponed
 from cilia.contracts.shared_sets import is_shared_set
 from cilia.kernel.datapath.rcu import synchronize_rcu
 from cilia.runtime.concurrency.notify import Signal
@@ -27,6 +28,7 @@ from services.agent.core.policy.automaton_maps import AutomatonMaps
 from services.agent.core.policy.drift import PolicyDrift
 from services.agent.core.policy.maps import PolicyMaps
 from services.agent.core.policy.peers import PeerAddresses
+from services.agent.core.policy.postponement import find_lagging_peers
 from services.agent.core.policy.reconciler import PolicyReconciler
 
 log = logging.getLogger(__name__)
@@ -51,7 +53,12 @@ class PolicySubsystem(Subsystem):
         self._maps = self.own(PolicyMaps(kernel.objects))
         self._resolved = node.tables.resolved
         self.acknowledgements = Acknowledgements(
-            node.bus, config.node, count_endpoints, self._maps.capacity, self._resolved.condense
+            node.bus,
+            config.node,
+            count_endpoints,
+            self._maps.capacity,
+            self._resolved.condense,
+            lambda: self.reconciler.postponements.state,
         )
         self._automaton_maps = self.own(AutomatonMaps(kernel.objects))
         self._automata = Automata(self._automaton_maps, lambda: kernel.readers.run(synchronize_rcu))
@@ -61,6 +68,7 @@ class PolicySubsystem(Subsystem):
             automata=self._automata,
             acknowledge=self.acknowledgements.publish,
             synchronize_rcu=lambda: kernel.readers.run(synchronize_rcu),
+            find_lagging=partial(find_lagging_peers, node.bus),
         )
         self.reconciler.locks_down = config.endpoint_lockdown_on_policy_overflow
         self._drift = PolicyDrift(self._maps, self.reconciler, kernel.readers.run)
@@ -75,6 +83,7 @@ class PolicySubsystem(Subsystem):
             "policy": lambda: self.reconciler.run(self.peers),
             "cleanup": self.reconciler.cleanups.run,
             "name patterns": self.reconciler.run_automata,
+            "postponed permissions": self.reconciler.postponements.run,
             "shared rules": self._acknowledge_shared_rules,
         }
 
@@ -89,6 +98,10 @@ class PolicySubsystem(Subsystem):
         policy = self.reconciler
         refused = next(iter(self._describe_refusals()), "")
         return (LoopStatus(LoopName.POLICY, policy.wanted, len(policy.refused), policy.counters.refused, refused),)
+
+    def warnings(self) -> Iterable[str]:
+        """Return the permissions that wait for other nodes."""
+        return self.reconciler.postponements.warnings()
 
     def errors(self) -> Iterable[str]:
         """Return the errors of policies that do not fit or cannot be repaired."""
@@ -140,6 +153,7 @@ class Acknowledgements:
         count_endpoints: Returns the number of local endpoints with any of some identities.
         capacity: Maximum number of entries in the node's policy map.
         condense: Returns the sequences that stand for the enforced ones in a message.
+        postponed: Returns what the enforced policies postpone.
     """
 
     def __init__(
@@ -149,12 +163,14 @@ class Acknowledgements:
         count_endpoints: Callable[[Collection[Identity]], int],
         capacity: int,
         condense: Callable[[Mapping[Identity, Revision]], dict[Identity, Revision]] = dict,
+        postponed: Callable[[], Postponed | None] = lambda: None,
     ) -> None:
         self._bus = bus
         self._node = node
         self._count_endpoints = count_endpoints
         self._capacity = capacity
         self._condense = condense
+        self._postponed = postponed
         self.realised = Signal[Mapping[Identity, Revision]]()
 
     async def publish(self, sequences: Mapping[Identity, Revision]) -> None:
@@ -165,7 +181,7 @@ class Acknowledgements:
         if not self._bus.connected:
             return
         concerned = self._count_endpoints(sequences)
-        message = Acknowledgement(self._node, news, concerned, time.time_ns(), self._capacity)
+        message = Acknowledgement(self._node, news, concerned, time.time_ns(), self._capacity, self._postponed())
         try:
             await self._bus.publish(self._bus.subjects.ack(self._node), msgspec.json.encode(message))
         except Unavailable as error:

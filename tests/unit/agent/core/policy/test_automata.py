@@ -47,17 +47,20 @@ async def test_dns_pattern_matcher_is_in_bpf_map_before_and_while_policies_use_i
         await wait_until(lambda: not agent.automaton_maps.ids())
 
 
-async def test_old_policy_stays_enforced_until_new_dns_patterns_fit_bpf_map():
-    agent = Agent(objects=FakeObjects(cilia_dns_patterns=4))
+async def test_old_names_stay_allowed_until_more_dns_patterns_fit_bpf_map():
+    agent, more = (
+        Agent(objects=FakeObjects(cilia_dns_patterns=5)),
+        PolicyEntry(False, 1, 7, names=ONE.names + THREE.names),
+    )
     async with running(*agent.loops):
         await enforce(agent, 1, web={HTTPS: ONE}, db={HTTPS: TWO})
-        agent.resolve(2, web={HTTPS: THREE})
+        agent.resolve(2, web={HTTPS: more})
         await wait_until(lambda: WEB in agent.reconciler.refused)
         assert "cilia_dns_patterns" in str(agent.reconciler.refused[WEB])
         assert agent.in_force(WEB) == {HTTPS: entry_for(*ids(ONE))}
         assert agent.automaton_maps.ids() == ids(ONE, TWO)
         await enforce(agent, 3, db={})
-        await wait_until(lambda: agent.automaton_maps.ids() == ids(THREE))
+        await wait_until(lambda: agent.automaton_maps.ids() == ids(more))
     assert not agent.reconciler.refused
 
 
@@ -97,6 +100,6 @@ async def test_truncated_dns_pattern_list_is_rejected_with_reason():
         agent.resolve(2, web={HTTPS: cut})
         await wait_until(lambda: agent.reconciler.refused)
         assert "more than 400,000 bytes" in str(agent.reconciler.refused[WEB])
-        assert (agent.reconciler.realised[WEB], agent.automaton_maps.ids()) == (1, ids(ONE))
+        assert (agent.reconciler.realised[WEB], agent.in_force(WEB)) == (1, {}), "the old name was withdrawn"
         await enforce(agent, 3, web={HTTPS: TWO})
         assert not agent.reconciler.refused

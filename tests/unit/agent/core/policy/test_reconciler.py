@@ -9,6 +9,7 @@ from typing import Any
 import pytest
 
 from cilia.contracts.ids import Identity, Revision
+from cilia.contracts.realisation import Grants, LaggingPeers
 from cilia.contracts.tables import NETWORK_MARK, PolicyEntry, PolicyKey, SubjectKey
 from services.agent.base.errors import NetworksNotIsolated, NoPolicySlot, PolicyDoesNotFit
 from services.agent.core.policy.automata import Automata
@@ -80,6 +81,8 @@ class Agent:
         self.grace = asyncio.Event()
         self.grace.set()
         self.peers = Peers()
+        self.asked: list[tuple[Grants, ...]] = []
+        self.lagging: LaggingPeers | None = None
         self.automaton_maps = AutomatonMaps((objects or FakeObjects()).loaded)
         self.automata = Automata(self.automaton_maps, self._synchronize_rcu)
         self.reconciler = PolicyReconciler(
@@ -88,7 +91,12 @@ class Agent:
             automata=self.automata,
             acknowledge=self._acknowledge,
             synchronize_rcu=self._synchronize_rcu,
+            find_lagging=self._find_lagging,
         )
+
+    async def _find_lagging(self, _revision: Revision, grants: tuple[Grants, ...], _most: int) -> LaggingPeers | None:
+        self.asked.append(grants)
+        return self.lagging
 
     async def _acknowledge(self, sequences: Mapping[Identity, Revision]) -> None:
         self.acknowledged.append(dict(sequences))
@@ -104,6 +112,7 @@ class Agent:
             self.reconciler.watch,
             self.reconciler.cleanups.run,
             self.reconciler.run_automata,
+            self.reconciler.postponements.run,
         )
 
     def resolve(self, sequence: int, **policies: Entries) -> None:
@@ -230,13 +239,13 @@ async def test_policy_batch_waits_while_one_identitys_previous_update_is_unfinis
         await until(lambda: agent.in_force(WEB) == agent.in_force(DB) == {port(81): ALLOW})
 
 
-async def test_oversized_policy_is_reported_and_old_policy_stays() -> None:
+async def test_oversized_policy_that_only_adds_is_reported_and_old_policy_stays() -> None:
     agent = Agent(FakePolicyMaps(capacity=10))
     async with running(*agent.loops):
         agent.reconciler.ensure(WEB)
         agent.resolve(1, web={port(): ALLOW})
         await until(lambda: agent.reconciler.realised == {WEB: 1})
-        agent.resolve(2, web=many(20))
+        agent.resolve(2, web={port(): ALLOW, **many(19)})
         await until(lambda: WEB in agent.reconciler.refused)
     assert str(agent.reconciler.refused[WEB]) == (
         "policy of identity 300 needs 20 entries, but map cilia_policy has 9 free"

@@ -37,16 +37,29 @@ def test_simulation_model_of_allowed_flows_matches_exhaustive_enumeration(
     source, destination = Pod("node1", Register([], list(peers))), Pod("node2", Register.of(app))
     leaves = [passes(rules, app, peer, port, egress=True) for rules in product(*choices) for peer in peers]
     enters = [passes(rules, peer, app, port, egress=False) for rules in product(*choices) for peer in peers]
-    assert model.may_pass(source, destination, port) == (any(leaves) and any(enters))
+    both = [
+        passes(rules, app, one, port, egress=True) and passes(rules, other, app, port, egress=False)
+        for rules in product(*choices)
+        for one, other in product(peers, peers)
+    ]
+    assert model.may_pass(source, destination, port) == any(both)
     assert model.must_pass(source, destination, port) == all(leaves + enters)
+
+
+def test_simulation_model_forbids_a_flow_whose_denial_moves_to_its_other_end() -> None:
+    versions = [Rule.parse("a>cluster-b+b<all-"), Rule.parse("a>all-+b<cluster-a")]
+    model = Model(policies={"moving": Register([], list(versions))})
+    client, server = Pod("node1", Register.of("a")), Pod("node2", Register.of("b"))
+    assert not model.may_pass(client, server, PORT)
+    assert model.must_pass(server, client, PORT)
 
 
 def test_simulation_rule_shorthand_is_rendered_as_network_policy() -> None:
     rule = Rule.parse("a<b,c")
     assert rule == Rule("a", ("b", "c"))
-    spec = json.loads(rule.document("p"))["spec"]
+    (spec,) = json.loads(rule.document("p"))["specs"]
     assert [each["matchLabels"]["app"] for each in spec["ingress"][0]["fromEndpoints"]] == ["b", "c"]
-    assert json.loads(Rule.parse("a<").document("p"))["spec"]["ingress"] == [{}]
+    assert json.loads(Rule.parse("a<").document("p"))["specs"][0]["ingress"] == [{}]
 
 
 def test_simulation_deny_rule_is_rendered_with_rule_allowing_cluster_traffic() -> None:

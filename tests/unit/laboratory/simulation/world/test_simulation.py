@@ -50,7 +50,7 @@ def test_simulation_with_same_seed_is_identical_under_any_python_hash_seed() -> 
 
 
 def test_simulation_detects_false_policy_acknowledgement(monkeypatch: pytest.MonkeyPatch) -> None:
-    async def say_yes(_self: RevisionWaiter, request: WaitRealised) -> Realised:
+    async def say_yes(_self: RevisionWaiter, request: WaitRealised, _subjects: object = None) -> Realised:
         return Realised(request.revision, complete=True)
 
     monkeypatch.setattr(RevisionWaiter, "wait", say_yes)
