@@ -280,7 +280,7 @@ class LocalEndpoint(Message, frozen=True):
     gets_deny_response: bool = False
     """Connections that its egress policy denies fail at once."""
     ignored_labels: tuple[str, ...] = ()
-    """Those of ``labels`` that are not part of the identity, so that no policy selects by them."""
+    """Those of ``labels`` that are not part of the identity, because no selector uses them."""
     is_router: bool = False
     """Source address verification is off: it may send with addresses from outside the cluster."""
 
