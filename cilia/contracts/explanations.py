@@ -211,6 +211,10 @@ class Side(Message, frozen=True):
     """Name of the node's guarded flow that no rule can deny. ``because`` is ``not-enforced``."""
     tiers: tuple[TierStep, ...] = ()
     """The flow's path through the tiers; empty if no ClusterNetworkPolicy concerns this side."""
+    names_gateway: bool = False
+    """The destination is a gateway, and an egress rule names it. That opens the port's routes."""
+    needs_named_gateway: bool = False
+    """As a gateway's backend, the destination is open only on a listener that a rule names."""
 
 
 class BackendVerdict(Message, frozen=True):

@@ -1,8 +1,7 @@
 """Evaluates the policies for each route of a gateway, as Cilium does and as Cilia does.
 
-Cilium checks a client's egress against the backend, and its gateways have only the label
-``reserved:ingress``. Cilia checks it against the listener, and only explicit denials against the
-backend. Its gateways have a namespace.
+Both check a client's egress against the backend, but in Cilia a rule that names the gateway also
+suffices. Cilium's gateways have only the label ``reserved:ingress``, and Cilia's have a namespace.
 """
 
 from collections.abc import Iterator, Mapping, Sequence
@@ -22,7 +21,7 @@ from cilia.migration.workloads import Pod, Workloads, implied_pod
 from cilia.model.policy.engine.clusters import LocalScope, cluster_label
 from cilia.model.policy.engine.engine import Engine
 from cilia.model.policy.engine.events import PolicyPut, ServiceChanged
-from cilia.model.policy.engine.explicit_denials import Destination, deciding_specs, is_denied
+from cilia.model.policy.engine.gateway_egress import Access, Destination, egress_rules, find_access
 from cilia.model.policy.engine.options import Options
 from cilia.model.policy.engine.rules import Policy
 from cilia.model.policy.engine.selectors import ContainerPort, excludes_pods, make_peer, selects
@@ -51,7 +50,7 @@ class GatewayFlows:
         self._policies, self._workloads = policies, workloads
         self._services = {f"{each.namespace}/{each.name}": each for each in services}
         self._ends: dict[tuple[Labels, frozenset[ContainerPort]], FlowEnd] = {}
-        self._callers: dict[tuple[str, Packet], list[FlowEnd]] = {}
+        self._callers: dict[tuple[str, Packet], list[tuple[FlowEnd, Access]]] = {}
 
     def find_changes(self, parts: Mapping[GatewayKey, GatewayPart]) -> dict[str, str]:
         """Return an example of a changed verdict, by the key of each policy that has one."""
@@ -83,7 +82,8 @@ class GatewayFlows:
         labels = replica_labels(path.gateway, self._workloads.namespaces.get(path.gateway.partition("/")[0]))
         replica = self._end(path.gateway, labels | {cluster_label(self._workloads.cluster)})
         if (callers := self._callers.get((path.gateway, path.listener))) is None:
-            callers = [each for each in clients if evaluator.evaluate(each, replica, path.listener).allowed]
+            admitted = (e for e in clients if evaluator.evaluate_side(replica, e, path.listener, egress=False).allowed)
+            callers = [(each, _find_access(evaluator, each, replica, path.listener)) for each in admitted]
             self._callers[path.gateway, path.listener] = callers
         for backend, packet in self._list_backends(path):
             now = evaluator.evaluate(replica, backend, packet)
@@ -92,15 +92,12 @@ class GatewayFlows:
                 verb = "admits" if _openness(now.ingress) > _openness(before) else "denies"
                 text = f"unlike in Cilium, it {verb} the gateway {path.gateway} at the Service {path.service}"
                 yield now.ingress, f"{text}, as a pod of its namespace; see docs/guides/gateway-policy.md"
-            for client in callers if now.allowed else ():
-                direct = evaluator.evaluate_side(client, backend, packet, egress=True)
-                destination = Destination(backend.peer, packet.protocol, packet.port)
-                if is_denied(deciding_specs(evaluator.engine, client.peer), destination):
-                    continue  # the gateway enforces that too
-                if not direct.allowed or direct.denies_unmatched:
-                    text = f"{client.name} can bypass its egress rules for the Service {path.service}"
-                    advice = "deny that port, or name the backend in egress or egressDeny"
-                    yield direct, f"{text}, through port {path.listener} of the gateway {path.gateway}; {advice}"
+            for client, own in callers if now.allowed else ():
+                access = _find_access(evaluator, client, backend, packet)
+                if not (own.denied or access.denied or access.allowed) and (own.named or access.connects):
+                    direct = evaluator.evaluate_side(client, backend, packet, egress=True)
+                    if not own.named or not direct.allowed or direct.denies_unmatched:
+                        yield direct, _describe_client(client, path, is_named=bool(own.named))
 
     def _list_clients(self) -> list[FlowEnd]:
         """Return one pod of each identity with egress rules. Files may lack a policy's pods."""
@@ -134,6 +131,20 @@ class GatewayFlows:
             peer = make_peer(Identity(FIRST_ALLOCATED), labels, ports=ports, home=LocalScope(self._workloads.cluster))
             self._ends[labels, ports] = FlowEnd(name, peer, True)
         return self._ends[labels, ports]
+
+
+def _find_access(evaluator: Evaluator, client: FlowEnd, server: FlowEnd, packet: Packet) -> Access:
+    destination = Destination(server.peer, packet.protocol, packet.port)
+    return find_access(egress_rules(evaluator.engine, client.peer), destination)
+
+
+def _describe_client(client: FlowEnd, path: _Path, *, is_named: bool) -> str:
+    through = f"the Service {path.service} through port {path.listener} of the gateway {path.gateway}"
+    if is_named:
+        advice = "remove that rule, or name the backend in egress or egressDeny"
+        return f"{client.name} can reach {through}, because a rule names the gateway; {advice}"
+    advice = "put them into a rule for the entity ingress"
+    return f"{client.name} is denied {through}, because a gateway cannot apply its rule's conditions; {advice}"
 
 
 def _openness(verdict: SideVerdict) -> tuple[bool, bool]:

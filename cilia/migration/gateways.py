@@ -33,6 +33,7 @@ from cilia.model.gateway.inputs import (
     ServiceFacts,
 )
 from cilia.model.gateway.resolver import Resolver
+from cilia.model.policy.engine.gateway_egress import names_gateway
 from cilia.model.policy.engine.rules import Policy, PortRange, Rule, Selector, Spec
 from cilia.model.policy.engine.selectors import Peer, excludes_pods, make_peer, selects, tests_only_cluster
 from cilia.model.policy.language import parse as policies
@@ -236,7 +237,7 @@ def _parents_of(at: Field) -> Iterator[str]:
 
 # Finds the rules whose effect on gateways differs from Cilium's (docs/guides/gateway-policy.md).
 #
-# Cilium's Envoy evaluates the client's and the gateway's policy against the chosen backend. Here a
+# Cilium's Envoy evaluates the gateway's ingress policy against the chosen backend. Here a
 # request is two connections, and a gateway is also a pod of its namespace.
 
 
@@ -249,6 +250,8 @@ def describe_gateway_differences(policy: Policy, gateways: Collection[str]) -> l
         texts += _check_client(spec, replicas.values())
         for rule in spec.rules:
             matched = [name for name, replica in replicas.items() if _may_match(rule, replica)]
+            if rule.egress and not rule.deny:
+                continue  # the backend decides, as in Cilium
             if matched and not any(selects(each, _CILIUM_GATEWAY) for each in rule.peers or ()) and rule.peers:
                 verb = "deny" if rule.deny else "allow"
                 texts.append(f"{rule.path} can also {verb} the gateway {matched[0]}, as a pod of its namespace")
@@ -278,18 +281,17 @@ def _check_subject(spec: Spec) -> Iterator[str]:
 def _check_client(spec: Spec, replicas: Collection[Peer]) -> Iterator[str]:
     if excludes_pods(spec.subject):
         return
-    rules = [rule for rule in spec.rules if rule.egress and not _is_for_dns(rule)]
-    allows = [rule for rule in rules if not rule.deny]
-    reaching = [rule for rule in allows if any(_may_match(rule, each) for each in replicas)]
+    allows = [rule for rule in spec.rules if rule.egress and not rule.deny]
     is_unlimited = any(rule.ports is None and _names_all_pods(rule) for rule in allows)
-    if any(rule.deny and _names_pods(rule) for rule in rules) or (reaching and not is_unlimited):
-        yield "its egress rules do not apply behind a gateway: a pod that may reach a listener can use all its routes"
-    if any(map(_names_pods, allows)) and not any(rule.ports is None for rule in reaching):
-        yield "to reach a backend through a gateway, its pods need egress to the entity ingress on the listener's port"
+    for rule in allows if not is_unlimited else ():
+        if not _is_for_dns(rule) and any(_may_name(rule, each) for each in replicas):
+            yield f"{rule.path} names a gateway, so its pods can use all routes on those ports, unless egressDeny applies"
 
 
-def _names_pods(rule: Rule) -> bool:
-    return rule.peers is None or bool(rule.services) or not all(map(excludes_pods, rule.peers))
+def _may_name(rule: Rule, replica: Peer) -> bool:
+    if rule.services:
+        return any(each.name == replica.labels[DEFAULT_SOURCE, GATEWAY_KEY] for each in rule.services)
+    return names_gateway(replace(rule, peers=tuple(map(_with_known_labels, rule.peers or ()))), replica)
 
 
 def _names_all_pods(rule: Rule) -> bool:

@@ -8,7 +8,7 @@ import pytest
 
 from cilia.contracts.explanations import VerdictReason
 from cilia.contracts.networks import is_network_key
-from cilia.model.policy.engine.explicit_denials import Destination, DestinationIndex, deciding_specs, is_denied
+from cilia.model.policy.engine.gateway_egress import Destination, DestinationIndex, egress_rules, find_access
 from cilia.model.policy.engine.rules import Tier
 from cilia.model.policy.explain.evaluation import Evaluator
 from cilia.model.policy.explain.flow_ends import FlowEnd
@@ -25,8 +25,14 @@ def is_explicit(engine, verdict):
     return not verdict.allowed and any(each.deny or each.action for each in rules)
 
 
+def has_conditions(rules):
+    return any(
+        rule.layer7 or rule.dns or rule.requires_authentication for each in rules.specs for rule in each.spec.rules
+    )
+
+
 @pytest.mark.parametrize("seed", range(3))
-def test_index_denies_exactly_what_a_deny_rule_outside_the_baseline_decides(seed):
+def test_index_agrees_with_explain_on_explicit_denials_and_on_the_whole_verdict(seed):
     pick, verdicts = Random(seed), Counter()
     for _ in range(8):
         world = draw_cluster(pick)
@@ -40,14 +46,19 @@ def test_index_denies_exactly_what_a_deny_rule_outside_the_baseline_decides(seed
         ]
         index, evaluator = DestinationIndex(engine, destinations), Evaluator(engine)
         for client in (FlowEnd("", each.peer, True) for each in parties[:3]):
-            specs = deciding_specs(engine, client.peer)
-            denied = index.find_denied(specs)
+            rules = egress_rules(engine, client.peer)
+            masks = index.find_access(rules)
             for place, destination in enumerate(destinations):
-                assert bool(denied >> place & 1) == is_denied(specs, destination)
+                access = find_access(rules, destination)
+                assert tuple(each >> place & 1 for each in masks) == access
                 server = replace(FlowEnd("", destination.peer, False), ip_version=destination.ip_version)
                 verdict = evaluator.evaluate_side(client, server, Packet(*destination[1:3]), egress=True)
                 is_masked = any(is_network_key(each.policy) for each in verdict.rules)
-                if not is_masked and verdict.because is not VerdictReason.PROHIBITED:  # these come before all rules
-                    assert is_denied(specs, destination) == is_explicit(engine, verdict), (destination, verdict)
-                    verdicts[is_explicit(engine, verdict)] += 1
-    assert min(verdicts[True], verdicts[False]) > 100
+                if is_masked or verdict.because is VerdictReason.PROHIBITED:  # these come before all rules
+                    continue
+                assert access.denied == is_explicit(engine, verdict), (destination, verdict)
+                assert access.allowed <= verdict.allowed <= access.connects, (destination, verdict)
+                if not has_conditions(rules):
+                    assert access.allowed == verdict.allowed == access.connects, (destination, verdict)
+                verdicts[access.denied, access.allowed] += 1
+    assert min(verdicts[0, 0], verdicts[0, 1], verdicts[1, 0]) > 100

@@ -100,7 +100,7 @@ async def test_commands_follow_a_request_through_routes_rewrites_and_policy(stag
     text = await cilia("gateway explain shop.test/api/items --from shop/web --expect allowed")
     for expected in ("HTTPRoute/shop/api, rule 0", "/v2/items", "endpoint 10.0.0.1:8080"):
         assert expected in text
-    assert "may not connect to this backend directly, but no rule denies it explicitly" in text
+    assert "may not connect to this backend directly, but one of its rules names the gateway" in text
     assert "mirror shop/api:81: network policy denies the copy" in text
     assert "traffic to shop/api" in (await explain("shop.test/api/items -X POST"))["reason"]
     await cilia("gateway explain shop.test/api/items --from 198.51.100.7 --expect allowed", code=1)

@@ -207,7 +207,7 @@ def _describe_explained(explained: ExplainedUrl) -> Iterator[str]:
             yield from (f"  {line}" for line in describe_explanation(replace(backend.policy, backends=())))
         yield from _describe_denial(backend)
         if backend.bypasses_egress and explained.allowed:
-            yield "  note: the client may not connect to this backend directly, but no rule denies it explicitly"
+            yield "  note: the client may not connect to this backend directly, but one of its rules names the gateway"
     for mirror in explained.mirrors:
         verdict = "allowed" if mirror.policy and mirror.policy.allowed else "network policy denies the copy"
         yield f"mirror {mirror.service}:{mirror.port}: {mirror.problem or verdict}"
@@ -217,5 +217,12 @@ def _describe_explained(explained: ExplainedUrl) -> Iterator[str]:
 
 
 def _describe_denial(backend: ExplainedBackend) -> Iterator[str]:
-    for path in backend.denied_by.rules if backend.denied_by else ():
-        yield f"  denied to the client by {display_key(path.policy)} {path.rule}"
+    if (side := backend.denied_by) is None:
+        return
+    if side.allowed or side.is_proxied or side.authentication == "required":
+        yield "  denied to the client, because a gateway cannot apply the conditions of its rule; name the gateway in a rule"
+    elif side.rules:
+        yield from (f"  denied to the client by {display_key(path.policy)} {path.rule}" for path in side.rules)
+    else:
+        cause = ", ".join(map(display_key, side.isolated_by)) or "the enforcement mode"
+        yield f"  denied to the client by the default deny of {cause}; allow the backend, or name the gateway in a rule"

@@ -52,7 +52,7 @@ class ExplainedBackend(Struct, frozen=True):
     policy: Explained | None = None
     """The strictest verdict from the gateway to an endpoint. Its ``backends`` lists them all."""
     bypasses_egress: bool = False
-    """The client's default deny or a Baseline Deny would stop a direct connection."""
+    """Only a rule that names the gateway opens this backend to the client."""
     denied_by: Side | None = None
     """The client's egress verdict on an endpoint, if the gateway enforces it."""
 
@@ -123,8 +123,9 @@ class _Path:
         backends, mirrors = [], []
         if rule and not rule.problem and not self._responds_itself(rule.filters):
             await self.state.read_services({each.upstream.service for each in rule.backends if each.upstream})
-            backends = [await self._explain_backend(rule, each) for each in rule.backends]
-            mirrors = await self._explain_mirrors(rule)
+            is_named = bool(policy and policy.egress.names_gateway)
+            backends = [await self._explain_backend(rule, each, is_named=is_named) for each in rule.backends]
+            mirrors = await self._explain_mirrors(rule, is_named=is_named)
         reason = next(self._obstacles(policy, backends, mirrors), "")
         return ExplainedUrl(
             url=self.url.text,
@@ -181,7 +182,7 @@ class _Path:
     async def _evaluate(self, flow: ExplainFlow) -> Explained:
         return await self.drops.add_to(await self.drops.evaluate(flow), flow)
 
-    async def _explain_backend(self, rule: RouteRule, backend: RouteBackend) -> ExplainedBackend:
+    async def _explain_backend(self, rule: RouteRule, backend: RouteBackend, *, is_named: bool) -> ExplainedBackend:
         upstream, filters = backend.upstream, backend.filters or Filters()
         service, number = (upstream.service, upstream.port) if upstream else ("", 0)
         found = ExplainedBackend(service, number, backend.weight, tuple(describe_filters(filters)))
@@ -200,12 +201,12 @@ class _Path:
         verdicts = tuple(BackendVerdict(*each, result.allowed) for each, result in zip(endpoints, results, strict=True))
         if self.client:
             direct = [(await self.drops.evaluate(replace(each, source=self.client))).egress for each in flows]
-            denied_by = next((each for each in direct if each.is_denied_explicitly), None)
-            is_open = all(each.allowed for each in direct)
-            found = replace(found, bypasses_egress=not (is_open or denied_by), denied_by=denied_by)
+            closed = [each for each in direct if each.needs_named_gateway]
+            denials = *(each for each in direct if each.is_denied_explicitly), *(() if is_named else closed)
+            found = replace(found, bypasses_egress=bool(closed and not denials), denied_by=next(iter(denials), None))
         return replace(found, policy=replace(min(results, key=lambda each: each.leniency), backends=verdicts))
 
-    async def _explain_mirrors(self, rule: RouteRule) -> list[ExplainedBackend]:
+    async def _explain_mirrors(self, rule: RouteRule, *, is_named: bool) -> list[ExplainedBackend]:
         """A copy has passed the filters of the backend that gets the original."""
         used = (each.filters or Filters() for each in rule.backends if each.weight and each.upstream)
         copies = dict.fromkeys(
@@ -215,7 +216,8 @@ class _Path:
             if mirror.per_million and not self._responds_itself(filters)
         )
         await self.state.read_services({upstream.service for upstream, _ in copies})
-        return [await self._explain_backend(rule, RouteBackend(upstream, 0, filters)) for upstream, filters in copies]
+        mirrors = (RouteBackend(upstream, 0, filters) for upstream, filters in copies)
+        return [await self._explain_backend(rule, each, is_named=is_named) for each in mirrors]
 
     def _endpoints_of(self, upstream: Upstream) -> list[tuple[str, int, str]]:
         """Return address, port and pod of the active endpoints, or else of the terminating ones."""

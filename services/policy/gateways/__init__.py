@@ -1,1 +1,1 @@
-"""The explicit egress denials that gateways enforce (:mod:`cilia.contracts.gateway_denials`)."""
+"""The egress policies that gateways enforce (:mod:`cilia.contracts.gateway_denials`)."""

@@ -5,7 +5,9 @@ Every replica computes them after each change that may matter. Without a gateway
 
 import asyncio
 import logging
+import math
 import time
+from collections import defaultdict
 from collections.abc import Collection
 from functools import partial
 from hashlib import blake2s
@@ -16,6 +18,7 @@ from msgspec.json import encode
 from cilia.bus import Bus
 from cilia.bus.rpc.fanout import Fanout
 from cilia.bus.rpc.node_poll import NodePoll
+from cilia.contracts.agent import AGENT_POLICY_WAIT, AwaitPolicy, RuleNeeds
 from cilia.contracts.gateway_denials import (
     AGENT_DENIALS_WAIT,
     AwaitDenials,
@@ -25,12 +28,14 @@ from cilia.contracts.gateway_denials import (
 )
 from cilia.contracts.ids import Identity, NodeName, Revision
 from cilia.contracts.messages import Problem, ProblemCode
-from cilia.model.policy.engine.gateways import select_replicas
+from cilia.model.policy.engine.gateway_egress import egress_rules, may_be_restricted
 from cilia.runtime.concurrency.notify import Broadcast, finishes_within
 from cilia.runtime.concurrency.time_slice import Steps
 from cilia.runtime.errors import Refused, Unavailable
 from cilia.store.kvstore import KvstoreError
+from services.policy.gateways.admission import AdmissionState, AdmissionWriter, nodes_with_replicas
 from services.policy.gateways.computation import DenialComputation, Groups
+from services.policy.realisation.waiter import first_obstacle
 from services.policy.resolution.gateways import GatewayNode
 from services.policy.resolution.informer import PolicyInformer
 
@@ -41,6 +46,9 @@ TURN_SECONDS: Final = 0.01
 COMPUTE_SECONDS: Final = 20.0
 AGENT_SECONDS: Final = 1.0
 PRUNE_SECONDS: Final = 60.0
+UNCONFIRMED: Final = "it admits new clients once all its agents and replicas respond, and are of this release"
+LINGER_SECONDS: Final = 60.0
+"""Shortest time for which a gateway keeps the denials of a client that has lost access to it."""
 
 
 class GatewayDenials:
@@ -52,6 +60,9 @@ class GatewayDenials:
         self._groups: Groups = {}
         self._changed_at: dict[GatewayNode, Revision] = {}
         """A revision that is no older than the latest change of a gateway's groups."""
+        self._admissions = AdmissionState({}, {})
+        self._lost_at: dict[tuple[Identity, str], float] = {}
+        """When each client was last able to reach a gateway that restricts it."""
         self._version = -1
         self._computed = Broadcast()
 
@@ -60,9 +71,10 @@ class GatewayDenials:
         await self._informer.ready.wait()
         while True:
             version, began = self._inputs.version, time.monotonic()
-            if not self._inputs.records:
-                self._computation = None
-            groups = await self._compute() if self._inputs.records else {}
+            if self._inputs.records or self._inputs.admissions:
+                groups, self._admissions = await self._compute()
+            else:
+                groups, self._computation, self._admissions = {}, None, AdmissionState({}, {})
             for place in groups.keys() | self._groups.keys():
                 if groups.get(place) != self._groups.get(place):
                     self._changed_at[place] = self._informer.revision
@@ -72,15 +84,19 @@ class GatewayDenials:
             await asyncio.sleep(time.monotonic() - began)  # leaves the engine to others half of the time
             await self._inputs.changed.wait()
 
-    async def _compute(self) -> Groups:
-        informer, groups = self._informer, Groups()
+    async def _compute(self) -> tuple[Groups, AdmissionState]:
+        informer, results = self._informer, list[tuple[Groups, AdmissionState]]()
 
         def compute() -> Steps[None]:
             informer.resolver.without_trials()
-            self._computation = DenialComputation(
-                informer.resolver, self._inputs, informer.nodes.counts, self._computation
+            revision, former = informer.revision, self._find_former()
+            found = DenialComputation(
+                informer.resolver, self._inputs, informer.nodes.counts, former=former, previous=self._computation
             )
-            groups.update((yield from self._computation.find_groups()))
+            groups = yield from found.find_groups()
+            by_listener = frozenset(place.gateway for place in groups if any(e.named_ports for e in groups[place]))
+            self._computation = found
+            results.append((groups, AdmissionState(found.stored, found.wanted, revision, by_listener)))
 
         def take_turn() -> bool:
             began = time.thread_time()
@@ -89,7 +105,19 @@ class GatewayDenials:
         steps = compute()
         while await informer.turns.run(take_turn):
             pass
-        return groups
+        return results[0]
+
+    def _find_former(self) -> dict[Identity, frozenset[str]]:
+        """Return the gateways to which a lagging node may still let each client connect."""
+        now, subjects = time.monotonic(), self._informer.resolver.current().subjects
+        oldest = now - LINGER_SECONDS if self._informer.ledger.is_settled else -math.inf
+        self._lost_at = {pair: at for pair, at in self._lost_at.items() if at > oldest and pair[0] in subjects}
+        for client, gateways in self._computation.reached.items() if self._computation else ():
+            self._lost_at.update(((client, each), now) for each in gateways)
+        former = defaultdict[Identity, set[str]](set)
+        for client, gateway in self._lost_at:
+            former[client].add(gateway)
+        return {client: frozenset(each) for client, each in former.items()}
 
     async def _catch_up(self) -> None:
         version = self._inputs.version
@@ -119,19 +147,20 @@ class GatewayDenials:
         return Denials(revision, digest, None if digest == request.known else groups)
 
     def _has_replica(self, place: GatewayNode) -> bool:
-        replicas = self._informer.resolver.current().select(select_replicas(place.gateway))
-        return any(place.node in self._informer.nodes.counts.get(each, ()) for each in replicas)
+        return place.node in nodes_with_replicas(self._informer, place.gateway)
 
     def _key_of(self, place: GatewayNode) -> str:
         return f"{backends_keys(self._informer.keys)}{place.gateway}/{place.node}"
 
     def find_nodes(self, client: Identity) -> set[NodeName]:
         """Return the nodes whose gateways must know a client's address. Hold the engine's lock."""
-        if self._computation is None:
+        if not self._inputs.records:
             return set()
         engine = self._informer.resolver.without_trials()
-        places = self._computation.find_gateways(engine, peer) if (peer := engine.peer(client)) else ()
-        return {each.node for each in filter(self._has_replica, places)}
+        if (peer := engine.peer(client)) is None or not may_be_restricted(egress_rules(engine, peer)):
+            return set()
+        places = self._computation.find_gateways(engine, peer) if self._computation else None
+        return {each.node for each in filter(self._has_replica, self._inputs.records if places is None else places)}
 
     async def wait_enforced(self, poll: NodePoll, revision: Revision, subjects: Collection[Identity]) -> None:
         """Wait for the gateways that a revision has changed, or that deny some of its subjects."""
@@ -146,9 +175,35 @@ class GatewayDenials:
             nodes = await self._informer.turns.run(lambda: {each.node for each in filter(self._has_replica, places)})
             fanout = Fanout(self._bus, AGENT_DENIALS_WAIT, AwaitDenials(revision))
             await poll.run(fanout, nodes, lambda _, response: response.obstacle)
+        await self._wait_admitted(poll, revision, subjects)
+
+    async def _wait_admitted(self, poll: NodePoll, revision: Revision, subjects: Collection[Identity]) -> None:
+        """Wait until the subjects' nodes have the admissions that follow from a revision."""
+        informer = self._informer
+
+        async def find_obstacles() -> list[str]:
+            await self._catch_up()
+            if not (state := self._admissions).outdated:
+                return []
+            gateways = await informer.turns.run(lambda: state.find_outdated(informer.resolver.current(), subjects))
+            return [f"gateway {each}: {UNCONFIRMED}" for each in gateways]
+
+        await poll.wait_until_clear(find_obstacles)
+        if (admitted_at := Revision(self._inputs.admitted_at)) > revision:
+            nodes = {node for each in subjects for node in informer.nodes.counts.get(each, ())}
+            fanout = Fanout(self._bus, AGENT_POLICY_WAIT, AwaitPolicy(admitted_at, AGENT_SECONDS, RuleNeeds()))
+            await poll.run(fanout, nodes, lambda _, response: first_obstacle(response, subjects))
 
     async def notify_agents(self) -> None:
-        """Tell agents about changed denials, until cancelled. An agent that misses that polls."""
+        """Tell agents about changed denials, and then admit their clients, until cancelled."""
+        async with asyncio.TaskGroup() as group:
+            group.create_task(
+                AdmissionWriter(self._bus, self._informer, lambda: self._admissions, self._computed).run()
+            )
+            await self._notify_agents()
+
+    async def _notify_agents(self) -> None:
+        """Send each change once. An agent that misses it polls."""
         told: dict[GatewayNode, Revision] = {}
         while True:
             await self._computed.wait_until(lambda: self._changed_at != told)  # noqa: B023 (awaited at once)

@@ -124,12 +124,19 @@ BACKEND = {
 @pytest.mark.parametrize(
     ("app", "policies", "reason"),
     [
-        ("job", [f"egress: [{{{GATEWAY}}}]"], "bypass"),
-        ("job", ["egress: [{toServices: [{k8sService: {serviceName: cilium-gateway-a}}]}]"], "bypass"),
+        ("job", [f"egress: [{{{GATEWAY}}}]"], "a rule names the gateway"),
+        (
+            "job",
+            ["egress: [{toServices: [{k8sService: {serviceName: cilium-gateway-a}}]}]"],
+            "a rule names the gateway",
+        ),
         ("job", ["egress: [{toEntities: [all]}]", "egressDeny: [{toEndpoints: [{matchLabels: {tier: a}}]}]"], ""),
         ("job", [f"egress: [{{{GATEWAY}}}]", "egressDeny: [{toEndpoints: [{matchLabels: {tier: a}}]}]"], ""),
-        ("job", [f"egress: [{{{PORT % 80}}}]"], "bypass"),
-        ("job", [f"egress: [{{{GATEWAY}}}, {{{WEB}, {HTTP % 8080}}}]"], "bypass"),
+        ("job", [f"egress: [{{{PORT % 80}}}]"], ""),
+        ("job", ["egress: [{toEndpoints: [{matchLabels: {app: db}}]}]"], ""),
+        ("job", [f"egress: [{{{WEB}, {PORT % 8080}}}]"], ""),
+        ("job", [f"egress: [{{{WEB}, {HTTP % 8080}}}]"], "cannot apply its rule's conditions"),
+        ("job", [f"egress: [{{{GATEWAY}}}, {{{WEB}, {HTTP % 8080}}}]"], "a rule names the gateway"),
         ("job", [f"egress: [{{{GATEWAY}}}]", f"egress: [{{{WEB}, {PORT % 8080}}}]"], ""),
         ("job", [f"egress: [{{{GATEWAY}}}, {{toServices: [{{k8sService: {{serviceName: a}}}}]}}]"], ""),
         ("job", ["egress: [{toEntities: [all]}], egressDeny: [{toEndpoints: [{matchLabels: {app: db}}]}]"], ""),

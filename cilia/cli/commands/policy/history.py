@@ -18,6 +18,7 @@ from cilia.client.formatting import format_time
 from cilia.client.session import CHANGE_SECONDS, Session
 from cilia.client.verdicts.frontends import explain_in_cluster
 from cilia.contracts.explanations import Explained, ExplainFlow
+from cilia.contracts.gateway_denials import is_admission_key
 from cilia.contracts.history import (
     LOADBALANCER_HISTORY,
     POLICY_BLAME,
@@ -208,6 +209,8 @@ async def show_blame(arguments: argparse.Namespace, session: Session) -> None:
 def _origin_cells(origin: Origin) -> tuple[object, ...]:
     if is_network_key(origin.policy):
         return "set in Docker", "-", "-", "-"
+    if is_admission_key(origin.policy):
+        return "derived from routes", "-", "-", "-"
     return _cells(origin.row) if origin.row is not None else ("before the history", "-", "-", "-")
 
 

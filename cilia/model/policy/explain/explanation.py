@@ -22,6 +22,7 @@ from cilia.contracts.explanations import (
     Side,
     VerdictReason,
 )
+from cilia.contracts.gateway_denials import is_admission_key
 from cilia.contracts.http_requests import HttpRequest
 from cilia.contracts.layer7 import HeaderMismatch, HttpRule, Layer7Rule
 from cilia.contracts.names import display_key
@@ -31,7 +32,7 @@ from cilia.model.http.matching import Request, normalise_path
 from cilia.model.http.path_patterns import ANY_QUERY, escape
 from cilia.model.http.precedence import allows_tunnel, expects_tls
 from cilia.model.policy.engine.engine import Engine
-from cilia.model.policy.engine.explicit_denials import Destination, deciding_specs, is_denied
+from cilia.model.policy.engine.gateway_egress import Access, Destination, egress_rules, find_access, is_gateway
 from cilia.model.policy.engine.mapstate import NameLookup, lookup_in
 from cilia.model.policy.engine.rules import Authentication, Rule, Tier
 from cilia.model.policy.engine.selectors import selects
@@ -55,6 +56,7 @@ SUBJECT_WEIGHT: Final = 2
 """Ranks near misses: a policy for other pods is less likely to be the intended one than a rule for
 another peer or port.
 """
+_UNRESTRICTED: Final = Access(connects=1, allowed=1)
 NO_PEER_WEIGHT: Final = 1_000
 """Ranks a rule without any peer last, because its purpose is to isolate, not to allow."""
 
@@ -114,6 +116,8 @@ def explain_side(evaluator: Evaluator, subject: FlowEnd, peer: FlowEnd, packet: 
     elif peer.peer.cluster and peer.peer.is_unknown and not evaluated.allowed and evaluated.rules:
         more.append("the remote pod's labels are unknown, so every deny rule that could select it applies")
     more += _family_notes(evaluator, subject, peer, packet) if egress and evaluated.tiers else ()
+    access = _find_access(evaluator.engine, subject, peer, packet) if egress else _UNRESTRICTED
+    more += _gateway_notes(evaluated, access) if is_gateway(peer.peer) and not peer.peer.cluster else ()
     authenticating = (*evaluated.rules, *(path for path, _ in evaluated.proxied)) if evaluated.rules else ()
     if any(each.path in evaluated.rules and each.tier == Tier.ADMIN for each in evaluated.tiers):
         authenticating = ()
@@ -133,7 +137,9 @@ def explain_side(evaluator: Evaluator, subject: FlowEnd, peer: FlowEnd, packet: 
         assumption=evaluated.assumption,
         secrets=_needed_secrets(evaluated),
         tiers=evaluated.tiers,
-        is_denied_explicitly=egress and _is_denied_explicitly(evaluator.engine, subject, peer, packet),
+        is_denied_explicitly=bool(access.denied),
+        names_gateway=bool(access.named),
+        needs_named_gateway=not access.allowed,
     )
     is_final = evaluated.rules and not evaluated.reaches_baseline
     if evaluated.allowed or is_final or evaluated.because in (VerdictReason.PROHIBITED, VerdictReason.REFUSED):
@@ -148,9 +154,19 @@ def explain_side(evaluator: Evaluator, subject: FlowEnd, peer: FlowEnd, packet: 
     )
 
 
-def _is_denied_explicitly(engine: Engine, client: FlowEnd, server: FlowEnd, packet: Packet) -> bool:
+def _find_access(engine: Engine, client: FlowEnd, server: FlowEnd, packet: Packet) -> Access:
     destination = Destination(server.peer, packet.protocol, packet.port, server.ip_version)
-    return client.is_subject and is_denied(deciding_specs(engine, client.peer), destination)
+    return find_access(egress_rules(engine, client.peer), destination) if client.is_subject else _UNRESTRICTED
+
+
+def _gateway_notes(evaluated: SideVerdict, access: Access) -> Iterator[str]:
+    """Say how the client's egress policy applies to the backends of the gateway that it calls."""
+    if access.allowed or access.denied:
+        return
+    if not evaluated.allowed:
+        yield "in a running cluster, a rule for one of the gateway's backends also allows the connection"
+    elif not access.named:
+        yield "no rule names the gateway, so each request needs a rule for its backend; see 'cilia gateway explain'"
 
 
 def _family_notes(evaluator: Evaluator, subject: FlowEnd, peer: FlowEnd, packet: Packet) -> tuple[str, ...]:
@@ -212,7 +228,7 @@ def _nearest(evaluator: Evaluator, subject: FlowEnd, peer: FlowEnd, packet: Pack
     """Return the allow rules that come nearest to matching, the nearest first."""
     found: list[tuple[int, str, str, NearRule]] = []
     unlearnt = [name for name in peer.names if not evaluator.can_resolve(subject, name)]
-    for key, spec in evaluator.specs:
+    for key, spec in (each for each in evaluator.specs if not is_admission_key(each[0])):
         of_subject = selector_mismatches(spec.subject, subject, Criterion.SUBJECT)
         for rule in spec.rules:
             if rule.deny or spec.tier or rule.egress != egress:

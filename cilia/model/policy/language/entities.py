@@ -3,6 +3,7 @@
 from typing import Final
 
 from cilia.manifests.documents import Field
+from cilia.model.policy.engine.gateways import ALL_REPLICAS
 from cilia.model.policy.engine.rules import NAMESPACED, RESERVED, Clusters, Operator, Requirement, Selector
 
 _ALL: Final = "all"
@@ -30,6 +31,8 @@ def read_entities(at: Field) -> tuple[Selector, ...] | None:
         selectors.append(_LOCAL_PODS)
     if "cluster-mesh" in names:
         selectors.append(Selector((NAMESPACED,), clusters=Clusters.ALL))
+    if "ingress" in names and any(each.requirements == (NAMESPACED,) for each in selectors):
+        selectors.append(ALL_REPLICAS)  # the rule names the gateways, which `cluster` alone does not
     return tuple(dict.fromkeys(selectors))
 
 

@@ -1,15 +1,12 @@
 """Finds the recorded flows whose verdict would differ between two sets of policies."""
 
-from collections import defaultdict
 from collections.abc import Iterable, Iterator, Mapping, Sequence
-from functools import cache, lru_cache
+from functools import lru_cache
 from typing import Final
 
 from msgspec import structs
 
 from cilia.contracts.explanations import RulePath
-from cilia.contracts.flows import RecordedPeer
-from cilia.contracts.gateway_labels import gateway_of
 from cilia.contracts.layer7 import Layer7
 from cilia.contracts.messages import Message
 from cilia.contracts.protocols import IpProtocol, protocol_name
@@ -109,6 +106,8 @@ def compare(
     reset: list[FlowChange] = []
     audited: list[FlowChange] = []
     same: dict[bool, list[ObservedFlow]] = {True: [], False: []}
+    for evaluator in filter(None, (before, after)):
+        evaluator.follow_gateways(flows)
     at_gateways = {id(flow): reason for flow, reason in find_denied_clients(flows, before, after)}
     for flow in flows:
         variant, doubt = _choose_node(nodes.variants(flow) if nodes else {}, before, after) or (flow, "")
@@ -254,20 +253,8 @@ def find_denied_clients(
 
     The record has a client's connection and the gateway's, but not which route joined them.
     """
-    clients, backends = defaultdict[str, list[ObservedFlow]](list), defaultdict[str, list[ObservedFlow]](list)
-    gateway_at = cache(gateway_of)
     for flow in (each for each in flows if each.passed and each.packet == each.packet.connection):
-        for found, end in ((clients, flow.destination), (backends, flow.source)):
-            if gateway := gateway_at(end.labels):
-                found[gateway].append(flow)
-    for gateway in sorted(clients.keys() & backends.keys()):
-        used = backends[gateway]
-        find_old, find_new = (each.index_denials(used) if each else _nothing for each in (before, after))
-        for flow in clients[gateway]:
-            if denied := find_new(flow.source) & ~find_old(flow.source):
-                names = sorted({name_of(each.destination) for at, each in enumerate(used) if denied >> at & 1})
+        if denied := after.split_backends(flow)[0]:
+            old = {*map(id, before.split_backends(flow)[0])} if before else set()
+            if names := sorted({name_of(each.destination) for each in denied if id(each) not in old}):
                 yield flow, f"{THROUGH_GATEWAY} {join_few(names, MAX_NAMED)}"
-
-
-def _nothing(_: RecordedPeer) -> int:
-    return 0

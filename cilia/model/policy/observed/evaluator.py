@@ -1,21 +1,33 @@
 """Evaluates recorded flows against a set of current or proposed policies."""
 
-from collections.abc import Callable, Iterable, Mapping, Sequence, Set
+from collections import defaultdict
+from collections.abc import Callable, Iterable, Mapping, Set
 from dataclasses import replace
 from functools import cache, partial
 from ipaddress import ip_network
 from itertools import starmap
+from typing import NamedTuple
 
 from cilia.contracts.direction import Direction
 from cilia.contracts.explanations import RulePath, VerdictReason
 from cilia.contracts.flows import RecordedPeer
+from cilia.contracts.gateway_denials import admission_key
 from cilia.contracts.gateway_labels import gateway_of
 from cilia.contracts.labels import parse_labels
+from cilia.contracts.networks import is_network_key
 from cilia.contracts.protocols import TRANSPORTS, IpProtocol
 from cilia.contracts.service_parts import ServicePart
 from cilia.model.policy.engine.engine import INIT, Engine
 from cilia.model.policy.engine.events import PolicyPut, ServiceChanged
-from cilia.model.policy.engine.explicit_denials import Destination, DestinationIndex, deciding_specs
+from cilia.model.policy.engine.gateway_admissions import RULE_PATH
+from cilia.model.policy.engine.gateway_egress import (
+    Access,
+    Destination,
+    DestinationIndex,
+    EgressRules,
+    egress_rules,
+    find_access,
+)
 from cilia.model.policy.engine.node_criteria import API_SERVER, HOST_LABEL, REMOTE_NODE
 from cilia.model.policy.engine.options import Mode, Options
 from cilia.model.policy.engine.rules import RESERVED, Policy
@@ -33,6 +45,18 @@ PodNodes = Mapping[tuple[str, ...], Set[str]]
 """The nodes that run pods with each set of security labels."""
 Workloads = Set[tuple[tuple[str, ...], str]]
 """Groups of pods, each as the labels and the workload of a recorded peer."""
+
+
+class GatewayBackends(NamedTuple):
+    """The recorded flows of a gateway, and a client's access to their destinations."""
+
+    flows: list[ObservedFlow]
+    find_access: Callable[[EgressRules], Access]
+
+
+def admission_path(gateway: RecordedPeer) -> RulePath:
+    """Return the rule under which a gateway admits the clients of its backends."""
+    return RulePath(admission_key(gateway_of(gateway.labels)), RULE_PATH)
 
 
 class FlowEvaluator:
@@ -67,6 +91,7 @@ class FlowEvaluator:
         self._selector = RuleSelector(engine.policies.values(), engine.mode, audit=audit)
         self._rules_of = cache(lambda end: self._hosts.get(end.node) or self._selector.select(node_labels_of(end)))
         self._host_evaluator = cache(partial(HostEvaluator, engine))
+        self._gateways: dict[str, GatewayBackends] = {}
         tiered = (spec for policy in engine.policies.values() for spec in policy.specs if spec.tier)
         self._has_networks = any(rule.prefixes for spec in tiered for rule in spec.rules)
         self._pools = [pool for each in engine.cluster_networks if not each.cluster for pool in each.pods]
@@ -129,6 +154,8 @@ class FlowEvaluator:
                 return Evaluation(evaluator.evaluate_side(client, server, packet, egress=True), other)
             return Evaluation(other, evaluator.evaluate_side(server, client, packet, egress=False))
         evaluated = self._evaluator_for(source, destination).evaluate(client, server, packet)
+        if self._gateways and self._is_admitted(source, destination, packet, evaluated.egress):
+            evaluated = evaluated._replace(egress=SideVerdict(True, VerdictReason.RULE, (admission_path(destination),)))
         return evaluated._replace(ingress=SideVerdict(True, VerdictReason.NOT_ENFORCED)) if packet.query else evaluated
 
     def evaluate_recorded(self, flow: ObservedFlow) -> Evaluation:
@@ -137,22 +164,63 @@ class FlowEvaluator:
             flow.source, flow.destination, flow.packet, resolvers=flow.resolvers, ip_version=flow.ip_version
         )
 
-    def index_denials(self, flows: Sequence[ObservedFlow]) -> Callable[[RecordedPeer], int]:
-        """Return a function that gives the mask of the flows' destinations that a pod is denied
-        explicitly (:mod:`cilia.model.policy.engine.explicit_denials`).
+    def follow_gateways(self, flows: Iterable[ObservedFlow]) -> None:
+        """Take the destinations of the gateways' own flows for their backends."""
+        used, gateway_at = defaultdict[str, list[ObservedFlow]](list), cache(gateway_of)
+        for flow in flows:
+            if flow.passed and flow.packet == flow.packet.connection and (gateway := gateway_at(flow.source.labels)):
+                used[gateway].append(flow)
+        self._gateways = {}
+        for gateway, backends in used.items():
+            index = DestinationIndex(
+                self._evaluator.engine, [self._destination(e.destination, e.packet) for e in backends]
+            )
+            self._gateways[gateway] = GatewayBackends(backends, cache(index.find_access))
+
+    def _destination(self, end: RecordedPeer, packet: Packet) -> Destination:
+        return Destination(self._ends.find(end).peer, packet.protocol, packet.port)
+
+    def _rules_of_client(self, source: RecordedPeer) -> EgressRules:
+        client = self._ends.find(source)
+        is_enforced = client.is_subject and not self._audit
+        return egress_rules(self._evaluator.engine, client.peer) if is_enforced else EgressRules()
+
+    def _is_admitted(
+        self, source: RecordedPeer, destination: RecordedPeer, packet: Packet, egress: SideVerdict
+    ) -> bool:
+        """Return True if only a rule for a backend lets a client connect to a gateway."""
+        if (egress.allowed and not egress.audited) or not (
+            gateway := self._gateways.get(gateway_of(destination.labels))
+        ):
+            return False
+        rules = egress_rules(self._evaluator.engine, self._ends.find(source).peer)
+        own = find_access(rules, self._destination(destination, packet))
+        is_open = egress.because is not VerdictReason.PROHIBITED and not any(
+            is_network_key(e.policy) for e in egress.rules
+        )
+        return is_open and not (own.connects or own.denied) and bool(gateway.find_access(rules).allowed)
+
+    def depends_on_backend(self, flow: ObservedFlow) -> bool:
+        """Return True for a flow to a gateway whose requests each need a rule for their backend."""
+        if not gateway_of(flow.destination.labels):
+            return False
+        own = find_access(self._rules_of_client(flow.source), self._destination(flow.destination, flow.packet))
+        return not (own.allowed or own.named or own.denied)
+
+    def split_backends(self, flow: ObservedFlow) -> tuple[list[ObservedFlow], list[ObservedFlow]]:
+        """Return the flows to the backends that a gateway denies a flow's client, and to those that
+        it allows because of a rule for the backend. Both are empty for any other flow.
         """
-        engine = self._evaluator.engine
-        destinations = [
-            Destination(self._ends.find(each.destination).peer, each.packet.protocol, each.packet.port)
-            for each in flows
-        ]
-        find = cache(DestinationIndex(engine, destinations).find_denied)
-
-        def find_denied(source: RecordedPeer) -> int:
-            client = self._ends.find(source)
-            return find(deciding_specs(engine, client.peer)) if client.is_subject and not self._audit else 0
-
-        return find_denied
+        if not (gateway := self._gateways.get(gateway_of(flow.destination.labels)) if self._gateways else None):
+            return [], []
+        rules = self._rules_of_client(flow.source)
+        access, is_named = (
+            gateway.find_access(rules),
+            find_access(rules, self._destination(flow.destination, flow.packet)).named,
+        )
+        denied, allowed = (access.denied, 0) if is_named else (~access.allowed, access.allowed)
+        places = [*enumerate(gateway.flows)]
+        return [each for at, each in places if denied >> at & 1], [each for at, each in places if allowed >> at & 1]
 
     def has_dns_rule(self, flow: ObservedFlow) -> bool:
         """Return True if a DNS rule inspects a flow."""

@@ -5,6 +5,7 @@ A shadow policy is stored but not enforced, so that users can preview its effect
 
 from collections.abc import Iterable, Mapping
 from dataclasses import replace
+from typing import Final
 
 from msgspec import structs
 
@@ -17,6 +18,7 @@ from cilia.model.policy.observed.evaluator import FlowEvaluator
 from cilia.model.policy.observed.families import as_observed, choose_family
 from cilia.model.policy.observed.uncertainty import find_uncertainty
 
+BY_BACKEND: Final = "the rules for the gateway's backends decide its requests, whose routes are not recorded"
 CachedVerdict = tuple[bool, bool, tuple[str, ...], str]
 
 
@@ -60,6 +62,8 @@ class ShadowEvaluator:
             was_proxied = not flow.request and any(side.proxied for side in now)  # its requests get verdicts
             is_denied = now.is_assumed and flow.verdict is PolicyVerdict.DENIED
             uncertainty = "" if was_proxied else find_uncertainty(None if is_denied else now, then, variant.packet)
+            if not uncertainty and then.ingress.allowed and self._then.depends_on_backend(variant):
+                uncertainty = BY_BACKEND
             known = (
                 now.allowed and not is_denied,
                 then.allowed,

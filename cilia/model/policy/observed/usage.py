@@ -4,6 +4,7 @@ from collections.abc import Iterable, Iterator, Sequence
 
 from cilia.contracts.explanations import RulePath
 from cilia.contracts.flows import PolicyVerdict
+from cilia.contracts.gateway_denials import is_admission_key
 from cilia.contracts.messages import Message
 from cilia.contracts.networks import is_network_key
 from cilia.model.policy.explain.clauses import Clause, clauses_of, describe_clause
@@ -48,16 +49,24 @@ def count_rule_usage(evaluator: FlowEvaluator, flows: Sequence[ObservedFlow]) ->
     if any(flow.source.node or flow.destination.node for flow in flows):  # the host firewall is in use
         hits |= {rule: [] for rule in evaluator.host_rules}
     certain: set[RulePath | Clause] = set()
+    evaluator.follow_gateways(flows)
     for flow in flows:
         by_family = [
             {use for side in evaluator.evaluate_recorded(each).deciding for use in _used_rules(flow, side)}
             for each in family_variants(flow, evaluator)
         ]
-        uses = set.union(*by_family)
+        uses = set.union(*by_family, _find_backend_rules(evaluator, flow))
         for used in {used for used, _ in uses}:
             hits[used].append(flow)
         certain.update(used for used, is_certain in uses if is_certain)
     return [_summarise_use(used, deciding, is_certain=used in certain) for used, deciding in hits.items()]
+
+
+def _find_backend_rules(evaluator: FlowEvaluator, flow: ObservedFlow) -> set[tuple[RulePath | Clause, bool]]:
+    """Return the rules that a flow may use behind a gateway. Its route is not recorded."""
+    backends = evaluator.split_backends(flow)[1] if flow.passed else ()
+    sides = (evaluator.evaluate(flow.source, each.destination, each.packet).egress for each in backends)
+    return {(rule, False) for side in sides if side.allowed for rule in side.rules if not is_admission_key(rule.policy)}
 
 
 def _used_rules(flow: ObservedFlow, side: SideVerdict) -> Iterator[tuple[RulePath | Clause, bool]]:
@@ -72,7 +81,9 @@ def _used_rules(flow: ObservedFlow, side: SideVerdict) -> Iterator[tuple[RulePat
             paths = {each.path for each in hidden} - {*side.rules}
             yield from _with_certainty(paths, hidden, is_certain=False)
     elif not side.proxied:
-        yield from ((each, True) for each in side.rules if not is_network_key(each.policy))
+        yield from (
+            (each, True) for each in side.rules if not (is_network_key(each.policy) or is_admission_key(each.policy))
+        )
     elif not flow.has_requests:
         yield from _with_certainty(side.lifted_by, is_certain=True)
         yield from _with_certainty({*side.rules} - {*side.lifted_by}, clauses_of(side.proxied), is_certain=False)

@@ -223,6 +223,8 @@ class LocalGateway:
             parts = {key.name: rows.get(key) for key in touched if key.gateway == self._name}
             await run_sliced(self._feed.put_parts(parts, table.sequence(self.shard)))
             self._denials.set_backends(self._feed.backends)
+            if history_of(sequence := table.sequence(self.shard)) > self._denials.history:
+                self._denials.require(sequence)  # a rebuilt etcd lacks the backends, and so admits no client
         if self._denials.revision or self._denials.problem:
             await self._advance_feed()
         # The replicas of a deleted gateway drain with their last keys. New ones are refused.
