@@ -65,5 +65,5 @@ def rows_of_pods(keys: Keys, pods: Iterable[SimulatedPod]) -> Rows:
             labels = canonical(pod.labels)
             yield keys.identity(pod.identity), labels.encode()
             yield keys.identity_value(labels), str(pod.identity).encode()
-        row = endpoint_row(pod)
+        row = msgspec.structs.replace(endpoint_row(pod), omitted_labels=())
         yield keys.endpoint(row.node, row.id), msgspec.json.encode(row)

@@ -123,6 +123,8 @@ class RecordedPeer(Message, frozen=True, omit_defaults=True):
     """The name of the node that it is, if the verdict is that of this node's host policy."""
     node_labels: tuple[tuple[str, str], ...] = ()
     """Labels of ``node`` for a ``nodeSelector``. Like ``prefixes``, they are not recorded."""
+    omitted_labels: tuple[tuple[str, ...], ...] = ()
+    """The distinct sets of further labels that the pods have. They are not recorded either."""
 
 
 class RecordedFlow(Message, frozen=True, omit_defaults=True):

@@ -67,8 +67,9 @@ key                                            value                      lease 
 ``cilia/flows/v1/<cluster>/summary``           :class:`RecordSummary`     none       recorder
 =============================================  =========================  =========  ==============
 
-The identity component also writes the keys of :mod:`cilia.contracts.node_addresses`. The
-loadbalancer and policy components write those of :mod:`cilia.contracts.gateway_secrets`.
+The identity component also writes the keys of :mod:`cilia.contracts.node_addresses` and
+:mod:`cilia.contracts.pod_criteria`. The loadbalancer and policy components write those of
+:mod:`cilia.contracts.gateway_secrets`.
 
 The mesh component writes the following keys (:mod:`cilia.contracts.mesh`). ``<export>`` is
 ``cilia/export/v1/<cluster>``, the only prefix that remote clusters may read.
@@ -82,6 +83,8 @@ key                                                         value
 ``<export>/endpoints/<node>/<id>``                          ``Endpoint``
 ``<export>/backends/<namespace>/<name>/<address>``          ``SharedBackend``
 ``<export>/encryption/progress``                            ``Progress``; absent while off
+``<export>/selectors/keys``,                                label keys that the cluster's
+``<root>/mesh/selectors/<remote>/keys``                     selectors need in remote identities
 ``<export>/gateways``, ``<root>/mesh/gateways/<remote>``    ``Gateways``, if they move
 ``<root>/mesh/generation``                                  etcd's cluster ID and its generation
 ``<root>/mesh/replicas/<address>``                          empty; leased by a local gateway
@@ -152,6 +155,7 @@ class ExportKeys:
         self.endpoints = self.root + "endpoints/"
         self.backends = self.root + "backends/"
         self.encryption = self.root + "encryption/progress"
+        self.selectors = self.root + "selectors/keys"
         self.gateways = self.root + "gateways"
         self.announcement = self.root + "announce/"
         """Never stored. A remote cluster announces its ``Gateways`` by reading this prefix followed
@@ -228,6 +232,7 @@ class Keys:
         self.remote_endpoints = self.mesh + "endpoints/"
         self.remote_backends = self.mesh + "backends/"
         self.remote_encryption = self.mesh + "encryption/"
+        self.remote_selectors = self.mesh + "selectors/"
         self.remote_gateways = self.mesh + "gateways/"
         self.mesh_replicas = self.mesh + "replicas/"
         """Prefix followed by the address of a local gateway."""

@@ -10,6 +10,7 @@ from cilia.contracts.labels import NAMESPACE, SERVICE_ACCOUNT, Label, Labels, wo
 from cilia.contracts.tables import Pool
 from cilia.manifests.documents import Field
 from cilia.migration.fields import child, is_object, list_at, mapping_at, subject_of, text_at
+from cilia.migration.labels import list_omitted_keys
 from cilia.model.label_filter import read_label_filter
 from cilia.model.policy.engine.clusters import cluster_label
 from cilia.model.policy.engine.rules import Operator, Selector
@@ -31,7 +32,10 @@ class Workloads:
 
     def __init__(self, objects: Sequence[Field], values: Mapping[str, Any]) -> None:
         self.cluster: str = values.get("cluster", "default")
-        self._filter = read_label_filter(settings_in(values, "identity").get("labels", ()))
+        rules = read_label_filter(settings_in(values, "identity").get("labels", ()))
+        self.omitted_keys = [*list_omitted_keys(objects, rules)]
+        """The objects that make identities include further labels."""
+        self._filter = rules.counting((each.namespace, each.value) for _, some in self.omitted_keys for each in some)
         self.namespaces = {
             text_at(at, "metadata", "name"): _labels_of(at) for at in objects if is_object(at, "Namespace")
         }

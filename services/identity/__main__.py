@@ -34,6 +34,7 @@ from services.identity.gc import GCCounters, IdentityGC
 from services.identity.numbering import store_numbering, with_kept_id
 from services.identity.numbers import identity_range
 from services.identity.recovery import report_identities_ready, rows_to_restore
+from services.identity.relabelling import Relabeller
 from services.identity.renumbering import Renumbering
 from services.identity.republication import Republication
 from services.identity.requests import Requests
@@ -45,18 +46,15 @@ async def run(config: Config) -> None:
     config = await with_kept_id(config)
     numbers, label_filter = identity_range(config.numbering, config.identities), read_label_filter(config.labels)
     keys, metrics, collected = Keys(config.cluster), Metrics(), GCCounters()
-    cache = IdentityCache(keys, config.numbering, cidrs_match_nodes="nodes" in config.policy_cidr_match_mode)
+    match_nodes = "nodes" in config.policy_cidr_match_mode
+    cache = IdentityCache(keys, config.numbering, cidrs_match_nodes=match_nodes, rules=label_filter)
     _register_metrics(metrics, cache, collected)
     async with open_resources("identity", config) as resources:
         bus, etcd, election = resources.bus, resources.etcd, resources.election
         await store_numbering(etcd, keys, config.numbering, config.previous_numbering)
         of_pods = (SparseBeaconPublisher(bus, ENDPOINTS), SparseBeaconPublisher(bus, ADDRESSES))
-        tables = (
-            TablePublisher(bus, IDENTITIES),
-            *of_pods,
-            TablePublisher(bus, PREFIXES),
-            TablePublisher(bus, POD_NAMES),
-        )
+        others = (TablePublisher(bus, PREFIXES), TablePublisher(bus, POD_NAMES))
+        tables = (TablePublisher(bus, IDENTITIES), *of_pods, *others)
         barrier = resources.mirror.barrier
         informer = Informer(resources.mirror, cache.prefixes, cache, tables, rows_to_restore(keys, cache))
         resources.mirror.witnesses = Witnesses(bus, "identity", lambda: cache.blocks, config.current_replicas)
@@ -64,7 +62,7 @@ async def run(config: Config) -> None:
             Allocator(etcd, keys, cache, each, Random())
             for each in (numbers, prefix_range(), node_range(), host_range())
         )
-        requests = Requests(etcd, keys, pods, cidrs, label_filter, cache, lambda: tables[0].changelog.sequence, barrier)
+        requests = Requests(etcd, keys, pods, cidrs, cache, lambda: tables[0].changelog.sequence, barrier)
         backfill = Backfill(cidrs, nodes, hosts, cache, elected=lambda: election.leading)
         addresses = AddressWriter(
             etcd, keys, cache, backfill.allocator_of, config.configured_servers, config.kube_apiserver_linger_seconds
@@ -79,6 +77,7 @@ async def run(config: Config) -> None:
             counters=collected,
         )
         renumbering = Renumbering(bus, pods, gc, lambda: election.leading, config.renumber_seconds)
+        relabel = Relabeller(bus, pods, barrier, rules=config.labels, linger_seconds=config.gc_seconds).run
         settle = partial(report_identities_ready, barrier, addresses.is_settled)
         watches = WatchServer(resources, *make_views(tables[0], of_pods[0]))
         owner = Replica(
@@ -93,7 +92,12 @@ async def run(config: Config) -> None:
                 "backfill": backfill.run,
                 "renumbering": renumbering.run,
             },
-            leader_loops={"recovery": settle, "addresses": addresses.run, "watches": watches.run},
+            leader_loops={
+                "recovery": settle,
+                "addresses": addresses.run,
+                "watches": watches.run,
+                "relabelling": relabel,
+            },
             ready=informer.ready,
             metrics=metrics,
             withheld=(IDENTITY_OWNERS,),

@@ -31,6 +31,7 @@ from cilia.contracts.tables import (
     PolicyObject,
     PrefixRow,
 )
+from cilia.model.label_filter import DEFAULT_FILTER, LabelFilter
 from cilia.model.policy.engine.service_index import ServiceIndex
 from cilia.model.policy.engine.service_peers import listed_prefixes
 from cilia.model.policy.stored.policies import node_criteria_of, services_of, stored_prefixes
@@ -38,6 +39,7 @@ from cilia.runtime.concurrency.notify import Broadcast
 from cilia.store.replica.cache import RowChange
 from services.identity.address_history import AddressHistory
 from services.identity.address_labels import has_reserved, node_labels, node_prefixes, prefix_labels, prefix_of
+from services.identity.criteria import PodCriteria
 from services.identity.endpoints import EndpointIndex
 from services.identity.holds import read_criterion
 from services.identity.member import Blocks
@@ -62,8 +64,18 @@ class IdentityCache:
         numbering: The ID range to assume until one is read from etcd; None selects the default.
     """
 
-    def __init__(self, keys: Keys, numbering: Numbering | None = None, *, cidrs_match_nodes: bool = False) -> None:
+    def __init__(
+        self,
+        keys: Keys,
+        numbering: Numbering | None = None,
+        *,
+        cidrs_match_nodes: bool = False,
+        rules: LabelFilter = DEFAULT_FILTER,
+    ) -> None:
         self._keys = keys
+        self.criteria = PodCriteria(keys, rules)
+        self.on_pod_change: Callable[[Endpoint | None], None] | None = None
+        """Called with each written endpoint, and with None when the criteria may have changed."""
         self._cidrs_match_nodes = cidrs_match_nodes
         self._about_addresses = (keys.node_labels, address_keys(keys), held_keys(keys))
         self._policies = (*keys.policy_prefixes, keys.hosts.documents)
@@ -84,6 +96,8 @@ class IdentityCache:
             keys.remote_identities,
             keys.remote_endpoints,
             *self._about_addresses,
+            *self.criteria.prefixes,
+            keys.stale,
         )
         """The etcd key prefixes that this cache needs."""
         self.on_listed: Callable[[], None] = lambda: None
@@ -94,6 +108,9 @@ class IdentityCache:
     def clear(self) -> None:
         """Discard all state before a full reload from etcd."""
         self.history.reset()
+        self.criteria = PodCriteria(self._keys, self.criteria.rules)
+        self.stale: set[NodeName] = set()
+        """The nodes whose agents send no heartbeats."""
         self.endpoints = EndpointIndex(self.history)
         self.addresses = NodeAddresses(cidrs_match_nodes=self._cidrs_match_nodes)
         self._addresses_with: dict[str, set[str]] = {}
@@ -127,7 +144,7 @@ class IdentityCache:
     def blank(self) -> Self:
         """Return an empty cache with the same settings and the same notifications."""
         blank = copy(self)
-        blank.history = AddressHistory()
+        blank.history, blank.on_pod_change = AddressHistory(), None
         blank.clear()
         return blank
 
@@ -135,7 +152,8 @@ class IdentityCache:
         """Take over the state of a loaded cache now; return the steps that free the old state."""
         freeing = chain(self.endpoints.drain(), self.history.began.drain())
         loaded.history = loaded.endpoints.history = self.history
-        vars(self).update(vars(loaded))
+        vars(self).update(vars(loaded), on_pod_change=self.on_pod_change)
+        self._notify_pods()
         self.history.reset()
         self._notify_addresses()
         return freeing
@@ -199,7 +217,7 @@ class IdentityCache:
         """Apply a write of an etcd key, and return the resulting row changes."""
         keys = self._keys
         if key.startswith(keys.endpoints):
-            return self.endpoints.put(_ENDPOINT_DECODER.decode(value), revision)
+            return self._put_endpoint(_ENDPOINT_DECODER.decode(value), revision)
         if key.startswith(keys.identities):
             return self._put_identity(Identity(int(key.removeprefix(keys.identities))), value.decode(), revision)
         if key.startswith(keys.identity_refs):
@@ -210,11 +228,15 @@ class IdentityCache:
             return self._prefix_changes(identity)
         elif key.startswith(self._policies):
             policy = _POLICY_DECODER.decode(value)
+            self.criteria.set_policy(key, policy)
+            self._notify_pods()
             self._require_identities(key, tuple(map(prefix_labels, stored_prefixes(policy))))
             self._put_criteria(key, node_criteria_of(policy))
             self._require_backend_identities(self._services.set_references(key, services_of(policy)))
         elif key.startswith(keys.services):
-            self._require_backend_identities(self._services.put(key, read_part(value)))
+            self._apply_service_object(key, value)
+        elif key.startswith((*self.criteria.prefixes, keys.stale)):
+            self._apply_criteria_key(key, value, revision)
         elif key.startswith(keys.nodes):
             return self._put_node_row(key, _NODE_DECODER.decode(value), revision)
         elif key.startswith(self._about_addresses):
@@ -239,11 +261,15 @@ class IdentityCache:
             self.marks.pop(identity, None)
             return self._prefix_changes(identity)
         elif key.startswith(self._policies):
+            self.criteria.set_policy(key, None)
+            self._notify_pods()
             self._require_identities(key, ())
             self._put_criteria(key, ())
             self._require_backend_identities(self._services.set_references(key, frozenset()))
         elif key.startswith(keys.services):
-            self._require_backend_identities(self._services.put(key, None))
+            self._apply_service_object(key, None)
+        elif key.startswith((*self.criteria.prefixes, keys.stale)):
+            self._apply_criteria_key(key, None, Revision(0))
         elif key.startswith(keys.nodes):
             self.absent.pop(NodeName(key.removeprefix(keys.nodes)), None)
             self.blocks.pop(NodeName(key.removeprefix(keys.nodes)), None)
@@ -256,6 +282,27 @@ class IdentityCache:
         else:
             return self._delete_remote(key)
         return ()
+
+    def _put_endpoint(self, row: Endpoint, revision: Revision) -> tuple[Change, ...]:
+        changes = self.endpoints.put(row, revision)
+        self._notify_pods(row)
+        return changes
+
+    def _notify_pods(self, row: Endpoint | None = None) -> None:
+        if self.on_pod_change:
+            self.on_pod_change(row)
+
+    def _apply_service_object(self, key: str, value: bytes | None) -> None:
+        self._require_backend_identities(self._services.put(key, None if value is None else read_part(value)))
+        if self.criteria.set_service_object(key, value):
+            self._notify_pods()
+
+    def _apply_criteria_key(self, key: str, value: bytes | None, revision: Revision) -> None:
+        self._notify_pods()
+        if key.startswith(self._keys.stale):
+            (self.stale.discard if value is None else self.stale.add)(NodeName(key.removeprefix(self._keys.stale)))
+        else:
+            self.criteria.apply(key, value, revision)
 
     def _apply_address_key(self, key: str, value: bytes | None, revision: Revision) -> tuple[Change, ...]:
         """Apply a key with the labels of a Node or an address, or with a held criterion."""
@@ -307,7 +354,7 @@ class IdentityCache:
                 raise ValueError(
                     f"endpoint {row.node}/{row.id} is stored under an etcd key that does not match its cluster, node or ID"
                 )
-            return self.endpoints.put(row, revision)
+            return self._put_endpoint(row, revision)
         if key.startswith(self._keys.remote_identities):
             from_canonical(canonical := value.decode())  # unreadable labels are not kept
             return (self._identity_change(self._remote.put(key, canonical)),)

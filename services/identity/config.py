@@ -41,6 +41,7 @@ class Config(ReplicaConfig, frozen=True, kw_only=True):
     """Rules that select the labels that determine an identity, in addition to the default rules.
     Each has the form ``[!][source:]regex`` and matches from the start of a label's key. ``!``
     excludes a label. If you give a rule without ``!``, labels that match no rule are excluded too.
+    A label that a stored selector uses is never excluded. It must be equal on all replicas.
     """
     kube_apiserver_addresses: tuple[str, ...] = ()
     """IP addresses of the entity ``kube-apiserver``, in addition to those that Kubernetes lists for
@@ -53,7 +54,9 @@ class Config(ReplicaConfig, frozen=True, kw_only=True):
     NetworkPolicy's ``ipBlock`` always matches them. It must be equal on all replicas.
     """
     gc_seconds: float = 300.0
-    """Interval of garbage collection rounds. An unused identity is deleted in the third round."""
+    """Interval of garbage collection rounds. An unused identity is deleted in the third round. A
+    label that counts only because a selector uses it goes on counting for this long afterwards.
+    """
     gc_per_second: float = 100.0
     """Maximum number of etcd transactions per second for garbage collection."""
     concurrency: int = 512

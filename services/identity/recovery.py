@@ -9,6 +9,7 @@ import msgspec
 from cilia.contracts.keys import Keys
 from cilia.contracts.messages import Problem, ProblemCode
 from cilia.contracts.node_addresses import address_keys
+from cilia.contracts.pod_criteria import counted_keys
 from cilia.runtime.concurrency.notify import finishes_within
 from cilia.runtime.errors import Refused
 from cilia.store.replica.barrier import Barrier, Recovering
@@ -81,6 +82,7 @@ def rows_to_restore(keys: Keys, cache: IdentityCache) -> LiveRows:
         yield from ((key, b"") for key in cache.uses)
         yield from ((keys.identity_unused(number), b"") for number in cache.marks)
         yield from ((held_key(keys, criterion), b"") for criterion in cache.addresses.held)
+        yield from ((counted_keys(keys) + str(criterion), b"") for criterion in cache.criteria.held)
         for address, stored in cache.addresses.stored.items():
             yield address_keys(keys) + address, msgspec.json.encode(stored.labels)
         for row in cache.endpoints.rows:

@@ -38,7 +38,6 @@ from cilia.contracts.labels import (
     NAMESPACE,
     NAMESPACE_LABELS,
     BadLabel,
-    Label,
     Labels,
     canonical,
     from_canonical,
@@ -57,9 +56,11 @@ from cilia.contracts.names import (
     is_text,
 )
 from cilia.contracts.node_addresses import Criterion
+from cilia.contracts.pod_criteria import NETWORK_KEYS, PodCriterion
 from cilia.contracts.pod_names import MAX_NAMES, NAME_IN_WORDS, find_membership_problem, is_dns_name
 from cilia.contracts.tables import NOBODY, Endpoint
 from cilia.model.label_filter import LabelFilter
+from cilia.model.policy.engine.rules import parse_prefix
 from cilia.runtime.concurrency.time_slice import Steps, run_sliced
 from cilia.runtime.errors import Unavailable
 from cilia.store.kvstore import Etcd, Op, Txn, put
@@ -68,11 +69,14 @@ from services.identity.address_labels import prefix_labels
 from services.identity.address_writer import reserve_criteria
 from services.identity.allocator import Allocator
 from services.identity.cache import IdentityCache
+from services.identity.criteria import read_pod_criterion
 from services.identity.endpoints import EndpointIndex
 from services.identity.errors import BadField
+from services.identity.labeller import given_labels, omitted_labels
 from services.identity.member import Blocks, Member
 from services.identity.numbers import reserved_identity
 from services.identity.recovery import delay_during_recovery, delay_until_registered
+from services.identity.relabelling import hold_criteria
 
 WORKLOAD_SOURCES: Final = frozenset({DEFAULT_SOURCE, "container"})
 """The label sources that a workload's own labels and its namespace's labels may have."""
@@ -97,7 +101,6 @@ class Requests:
     allocator: Allocator
     cidrs: Allocator
     """Allocator of the identities of prefixes."""
-    label_filter: LabelFilter
     cache: IdentityCache
     sequence: Callable[[], int]
     """Returns the etcd revision that the cache has reached."""
@@ -120,7 +123,7 @@ class Requests:
         """Return the identity of a label set. The holder references it until it calls
         ``release``.
         """
-        labels = identity_relevant_labels(self.label_filter, request.labels)
+        labels = identity_relevant_labels(self.cache.criteria.labeller.filter, request.labels)
         check_holder(request.holder)
 
         def refer(identity: Identity) -> Op:
@@ -136,19 +139,24 @@ class Requests:
 
         The endpoint's node must be registered, and must own the endpoint's addresses.
         """
-        row, labels = request.endpoint, identity_relevant_labels(self.label_filter, request.labels)
+        row = request.endpoint
         check_endpoint(row)
-        reject_spoofed_labels(labels, row)
+        self._choose_labels(request, keeps_identity=False)  # an invalid request must not wait
         if self.barrier and row.is_on_cilium:  # the recovery waits for these rows
             await delay_until_registered(self.barrier)
         elif self.barrier and not row.identity:
             await delay_during_recovery(self.barrier, lambda: row.node in self.cache.absent)
+        may_be_lost = bool(row.identity) and self.may_lack_identities(row.node, request.incarnation)
+        labels = self._choose_labels(request, keeps_identity=may_be_lost)
+        ignored = omitted_labels(request.labels, labels)
         addresses = [address for address in (row.ipv4, row.ipv6) if address]
         blocks = self.allocator.cache.blocks.get(row.node, Blocks())
         member = Member(self.keys, row.node, request.incarnation, addresses, blocks)
 
         def with_identity(identity: Identity) -> Endpoint:
-            return msgspec.structs.replace(row, identity=identity)
+            is_moving = row.identity != identity and not (may_be_lost or row.is_on_cilium)
+            twin = row.identity if is_moving and self._is_twin(row.identity, request.labels) else Identity(0)
+            return msgspec.structs.replace(row, identity=identity, omitted_labels=ignored, twin_identity=twin)
 
         def write(identity: Identity) -> Op:
             value = msgspec.json.encode(with_identity(identity))
@@ -159,13 +167,36 @@ class Requests:
             revision = await self.write_rows((write(identity),), member)
         else:
             named = canonical(labels | named_port_labels(row.named_ports))
-            if row.identity and self.may_lack_identities(row.node, request.incarnation):
+            if may_be_lost:
                 other = await self.allocator.reinstate(named, row.identity)
             identity, revision = await self.allocator.allocate(named, write, member)
         displaced_by = tuple(sorted(map(str, from_canonical(other)))) if other else ()
-        kept = set(map(str, labels))
-        ignored = tuple(text for text in request.labels if text not in kept and Label.parse(text) not in labels)
-        return Published(with_identity(identity), revision, displaced_by, ignored)
+        return Published(with_identity(identity), revision, displaced_by, ignored, tuple(sorted(map(str, labels))))
+
+    def _choose_labels(self, request: PublishEndpoint, *, keeps_identity: bool) -> Labels:
+        """Return the labels of a pod's identity, without those of its named ports.
+
+        Args:
+            keeps_identity: etcd may lack the selectors for which the pod's identity has its labels.
+        """
+        labeller = self.cache.criteria.labeller
+        labels = labeller.with_networks(identity_relevant_labels(labeller.filter, request.labels), request.endpoint)
+        if keeps_identity and request.identity_labels:
+            previous = read_labels(request.identity_labels, may_have_networks=True)
+            if self.could_have(previous, request.labels):
+                labels = previous
+        reject_spoofed_labels(labels, request.endpoint)
+        return labels
+
+    def _is_twin(self, identity: Identity, texts: tuple[str, ...]) -> bool:
+        """Return True if a pod can have had an identity, so that its node may still use it."""
+        stored = None if identity in self.cache.strays else self.cache.identities.get(identity)
+        return stored is not None and given_labels(from_canonical(stored)) <= read_labels(texts)
+
+    def could_have(self, identity: Labels, texts: tuple[str, ...]) -> bool:
+        """Return True if some criteria give a pod with the labels ``texts`` an identity."""
+        required = identity_relevant_labels(self.cache.criteria.rules, texts)
+        return required <= given_labels(identity) <= read_labels(texts)
 
     def may_lack_identities(self, node: NodeName, incarnation: Incarnation) -> bool:
         """Return True if etcd may have lost the identities that a node's running pods have."""
@@ -205,10 +236,14 @@ class Requests:
 
     async def prefixes(self, request: AllocatePrefixes) -> Revised:
         """Allocate identities for the prefixes and nodes of a policy that is about to be stored."""
-        wanted = sorted(map(prefix_labels, request.prefixes))
+        wanted, pod_criteria = (
+            sorted(map(prefix_labels, request.prefixes)),
+            [*map(_read_criterion, request.pod_criteria)],
+        )
         reserved = await asyncio.gather(*map(self.cidrs.reserve, wanted))  # concurrent transactions are batched
         of_nodes = await reserve_criteria(self.etcd, self.keys, self.cache, map(Criterion._make, request.node_criteria))
-        return Revised(max([of_nodes, *(revision for _, revision in reserved)]))
+        of_pods = await hold_criteria(self.allocator, filter(self.cache.criteria.is_relevant, pod_criteria))
+        return Revised(max([of_nodes, of_pods, *(revision for _, revision in reserved)]))
 
     async def release(self, request: ReleaseIdentity) -> Revised:
         """Delete a holder's reference to an identity. A missing reference is not an error."""
@@ -230,6 +265,13 @@ class Requests:
 
     async def _remove(self, key: str) -> Revised:
         return Revised(Revision(await self.etcd.delete(key)))
+
+
+def _read_criterion(text: str) -> PodCriterion:
+    try:
+        return read_pod_criterion(text)
+    except ValueError as error:
+        raise BadField("pod_criteria", text, f"must be <kind>/<namespace>/<value>: {error}") from error
 
 
 @lru_cache(maxsize=4096)
@@ -256,7 +298,7 @@ def identity_relevant_labels(label_filter: LabelFilter, texts: tuple[str, ...]) 
     return labels
 
 
-def read_labels(texts: Iterable[str]) -> Labels:
+def read_labels(texts: Iterable[str], *, may_have_networks: bool = False) -> Labels:
     """Parse a request's labels.
 
     Raises:
@@ -272,7 +314,16 @@ def read_labels(texts: Iterable[str]) -> Labels:
     for label in labels:
         if label.key == CLUSTER:  # a selector without a source matches them all
             raise BadField("labels", str(label), "this label is reserved for identities of remote clusters")
+        if label.key in NETWORK_KEYS.values() and not (may_have_networks and _is_prefix(label.value)):
+            raise BadField("labels", str(label), "this label is reserved for the networks that policies name")
     return labels
+
+
+def _is_prefix(text: str) -> bool:
+    try:
+        return str(parse_prefix(text)) == text
+    except ValueError:
+        return False
 
 
 def reject_spoofed_labels(labels: Labels, row: Endpoint) -> None:

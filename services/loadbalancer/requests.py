@@ -27,7 +27,7 @@ from cilia.contracts.loadbalancer import (
 )
 from cilia.contracts.messages import Empty, Problem, ProblemCode
 from cilia.contracts.origins import is_imported
-from cilia.contracts.service_objects import ServiceObject
+from cilia.contracts.service_objects import ServiceObject, ServiceSpec
 from cilia.contracts.services import BackendState, Service
 from cilia.contracts.sharing import Offer, Sharing
 from cilia.manifests.errors import BadPolicy
@@ -35,12 +35,15 @@ from cilia.model.allocation.catalog import Catalog, key_of, pool_with
 from cilia.model.allocation.errors import ObjectMissing
 from cilia.model.allocation.records import Mark
 from cilia.model.balancing.parse import KINDS, parse_objects
+from cilia.model.balancing.pod_criteria import spec_criteria
+from cilia.model.label_filter import shared_label_filter
 from cilia.runtime.concurrency.time_slice import Steps, run_sliced
 from cilia.runtime.errors import Refused
 from cilia.runtime.net.spans import family_of
 from cilia.store.kvstore import OutOfSpace
 from cilia.store.replica.editions import require_known_kinds
 from cilia.store.replica.history import check_text
+from cilia.store.replica.relabelling import read_relabelling, relabel_pods
 from services.loadbalancer.changes.marks import evaluate_health, plan_override, plan_quarantines, targets_stale_node
 from services.loadbalancer.changes.plan import OVERHEAD, plan_objects, require_enabled
 from services.loadbalancer.changes.store import Store
@@ -88,10 +91,23 @@ class Requests:
         informer = self.informer
         require_enabled(informer.cache, objects)
         await require_known_kinds(informer.bus, informer.barrier, informer.cache.catalog.kinds, objects)
+        if not (request.dry_run or informer.barrier.is_recovering):
+            await self._prepare_pods(objects)
         cause = replace(cause, applied_ns=time.time_ns())
         planner = partial(plan_objects, self.config, objects, author=request.author, dry_run=request.dry_run)
         changed = await self.store.change(planner, cause, dry_run=request.dry_run, fence=request.fence)
         return replace(changed, warnings=(*warnings[:MAX_WARNINGS], *changed.warnings))
+
+    async def _prepare_pods(self, objects: Mapping[str, ServiceObject]) -> None:
+        """Give pods the labels by which Services select them, so that those keep their backends.
+
+        Agents match the other kinds against all labels, and Kubernetes lists imported backends.
+        """
+        specs = (each.spec for each in objects.values() if isinstance(each.spec, ServiceSpec))
+        if criteria := [each for spec in specs if not spec.is_imported for each in spec_criteria(spec)]:
+            etcd, keys = self.informer.etcd, self.informer.keys
+            rules = shared_label_filter((await read_relabelling(etcd, keys)).rules)
+            await relabel_pods(self.informer.bus, etcd, keys, rules.select_criteria(criteria))
 
     async def delete(self, request: DeleteServices) -> ServicesChanged:
         """Delete objects atomically."""

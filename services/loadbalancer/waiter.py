@@ -22,8 +22,10 @@ from cilia.contracts.ids import NodeName, Revision
 from cilia.contracts.loadbalancer import AGENT_SERVICES_AWAIT, AwaitServices, ServiceScope, ServicesInForce
 from cilia.contracts.realisation import NodeRealised, Realised, WaitRealised
 from cilia.contracts.services import SHARDS
+from cilia.model.balancing.pod_criteria import spec_criteria
 from cilia.runtime.concurrency.notify import Broadcast, Wakeup
 from cilia.runtime.errors import Failure, Unavailable
+from cilia.store.replica.relabelling import Pending, read_relabelling, select_pending, wait_relabelled
 from cilia.table.heads import Heads
 from services.loadbalancer.feature import Feature, FeatureWait
 from services.loadbalancer.informer import Informer
@@ -97,6 +99,22 @@ class Waiter:
 
     async def wait(self, request: WaitRealised) -> Realised:
         """Reply when all nodes have programmed the revision, or with the stragglers on timeout."""
+        deadline = asyncio.get_running_loop().time() + wait_seconds(request.timeout_seconds)
+        progress = await self._wait_for_revision(request)
+        return await wait_relabelled(progress, partial(self._read_pending, request.keys), deadline)
+
+    async def _read_pending(self, keys: Collection[str] | None) -> Pending:
+        """Return the label keys of some objects (None: all) that pods' identities still lack."""
+        informer = self._informer
+        record = await read_relabelling(informer.etcd, informer.keys)
+        if not record.pending:
+            return {}
+        async with informer.turn:
+            stored = informer.cache.catalog.objects
+            found = filter(None, map(stored.get, keys)) if keys else stored.values()
+            return select_pending(record, (criterion for each in found for criterion in spec_criteria(each.spec)))
+
+    async def _wait_for_revision(self, request: WaitRealised) -> Realised:
         informer, revision, keys, requested_ns = self._informer, request.revision, request.keys, time.time_ns()
         features = [each.begin_wait(revision, keys) for each in self._features] if keys else []
         objects, is_complete = _ObjectWait(informer, keys, features) if keys else None, False

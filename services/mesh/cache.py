@@ -15,6 +15,7 @@ from cilia.contracts.identities import Numbering
 from cilia.contracts.ids import Identity, NodeName, Revision
 from cilia.contracts.keys import Keys
 from cilia.contracts.mesh import CLUSTERS, MAX_GATEWAYS, REMOTE_NODES, Cluster, Gateways, Membership, Remote, cluster_of
+from cilia.contracts.pod_criteria import Relabelling, relabelling_key
 from cilia.contracts.tables import Node, Pool
 from cilia.model.mesh.conflicts import clash
 from cilia.runtime.concurrency.notify import Broadcast
@@ -58,6 +59,7 @@ class MeshCache:
             keys.pools: self._apply_pool,
             keys.numbering: self._apply_numbering,
             keys.encryption: self._apply_plan,
+            relabelling_key(keys): self._apply_relabelling,
             keys.remotes: self._apply_remote,
             keys.remote_nodes: self._apply_remote_node,
             keys.remote_gateways: self._apply_remote_gateways,
@@ -177,6 +179,10 @@ class MeshCache:
 
     def _apply_plan(self, _: str, value: bytes | None) -> Iterable[Change]:
         self.choice.set_encryption(Progress.of(_decode(value, Plan) or Plan()))
+        return ()
+
+    def _apply_relabelling(self, _: str, value: bytes | None) -> Iterable[Change]:
+        self.choice.set_selectors((_decode(value, Relabelling) or Relabelling()).shared)
         return ()
 
     def _apply_remote(self, name: str, value: bytes | None) -> Iterable[Change]:

@@ -12,6 +12,7 @@ def imported_prefixes(keys: Keys) -> tuple[str, ...]:
         keys.remote_endpoints,
         keys.remote_backends,
         keys.remote_encryption,
+        keys.remote_selectors,
     )
 
 

@@ -77,7 +77,7 @@ class EgressPaths:
         ]
         for pod in pods:
             name, known = f"{pod.namespace}/{pod.name}", (each for each in policies if not each.unknown)
-            selections = select(known, {*pod.labels} - {*pod.ignored_labels}, await self._labels_of(pod.node), name)
+            selections = select(known, pod.labels, await self._labels_of(pod.node), name)
             if selections and not address:
                 names = join_few(each.policy.name for each in selections)
                 notes.append(f"egress gateway policy {names} may apply; give an address as the destination")

@@ -32,7 +32,7 @@ def select(
     """Return the policies that select a pod, sorted by name.
 
     Args:
-        labels: The labels of the pod's identity, each as ``source:key=value``.
+        labels: The pod's labels, each as ``source:key=value``.
         node_labels: The labels of the pod's node; None if they are unknown.
         pod: ``namespace/name``, which chooses among a policy's groups.
     """

@@ -5,16 +5,15 @@ from itertools import chain
 from typing import Final, NamedTuple
 
 from cilia.client.formatting import count
-from cilia.contracts.labels import DEFAULT_SOURCE, Label
 from cilia.contracts.protocols import protocol_name
 from cilia.contracts.redirects import RedirectSpec
 from cilia.contracts.service_objects import AnySpec, ServiceObject, ServiceSpec, SliceSpec
 from cilia.contracts.services import NODE_CLASS, Affinity, Service
+from cilia.model.allocation.capture import describe_ungranted, find_ungranted
 from cilia.model.allocation.catalog import key_of, service_of
 from cilia.model.allocation.draft import Draft
 from cilia.model.balancing.annotations import GLOBAL, NODE_SELECTOR
 from cilia.model.balancing.warnings import object_warnings
-from cilia.model.label_filter import read_label_filter
 from cilia.runtime.concurrency.time_slice import Steps
 from cilia.runtime.net.spans import family_of
 from cilia.runtime.text.lists import join_few
@@ -26,7 +25,6 @@ from services.loadbalancer.tables.members import Member, members_of, remote_memb
 from services.loadbalancer.tables.redirects import describe_unmatched, resolve_redirect
 
 MAX_WARNINGS: Final = 20
-_FILTER: Final = read_label_filter(())
 
 
 def warnings_of(cache: Cache, draft: Draft, objects: Iterable[ServiceObject]) -> Steps[tuple[str, ...]]:
@@ -65,6 +63,8 @@ def _object_warnings(cache: Cache, draft: Draft, spec: ServiceSpec | SliceSpec) 
         yield f"the annotation {NODE_SELECTOR} has no effect without loadBalancerClass: {NODE_CLASS}"
     if service.pending:
         yield f"the Service is pending: {service.pending}"
+    if ungranted := find_ungranted(spec, draft.pools.values(), cache.tables.guard.listed):
+        yield describe_ungranted(ungranted)
     if cache.tables.name_policies and (capturing := capturing_addresses(service, draft.pools.values())):
         yield capture_condition(service, capturing).message
     choices = service.balancing
@@ -85,11 +85,8 @@ def _selector_warnings(cache: Cache, spec: ServiceSpec, service: Service) -> Ite
             if not any(target_of(port, pod) for pod, _ in cache.pods.selected_by(spec)):
                 yield f"no selected pod has a port named {port.target!r}"
         return
-    labels = frozenset(Label(DEFAULT_SOURCE, *each) for each in spec.selector.items())
     text = f"spec.selector selects no pod in namespace {spec.namespace}"
-    if dropped := labels - _FILTER.identity_labels(labels):
-        text += f": identities do not include the label {min(dropped).key}; list such pods in an EndpointSlice"
-    elif service.balancing.is_global:
+    if service.balancing.is_global:
         shared = cache.remotes.backends[service_of(spec)].items()
         if any(any(remote_members(service, cluster, backend)) for (cluster, _), backend in shared):
             return

@@ -17,8 +17,6 @@ from cilia.contracts.egress import (
     EgressPolicySpec,
     GatewayGroup,
 )
-from cilia.contracts.label_selectors import LabelSelector
-from cilia.contracts.labels import DEFAULT_SOURCE, Label
 from cilia.contracts.names import display_key
 from cilia.contracts.service_objects import PoolSpec
 from cilia.model.allocation.catalog import key_of, pool_with
@@ -26,7 +24,6 @@ from cilia.model.allocation.draft import Draft
 from cilia.model.allocation.errors import BadObject, NoCapacity, ValueTaken
 from cilia.model.allocation.records import Claim
 from cilia.model.balancing.egress import ANNOUNCE, IPV6
-from cilia.model.label_filter import read_label_filter
 from cilia.runtime.concurrency.time_slice import Steps
 from cilia.runtime.net.spans import Span
 from services.loadbalancer.changes.warnings import MAX_WARNINGS
@@ -34,7 +31,6 @@ from services.loadbalancer.egress.conditions import SETTING, describe_disabled
 from services.loadbalancer.egress.derivation import KEY_PREFIX, EgressTables, egress_spec
 from services.loadbalancer.tables.hooks import Admission, Changed, Desired
 
-_FILTER: Final = read_label_filter(())
 IPV6_FIELD: Final = f"metadata.annotations[{IPV6}]"
 
 
@@ -151,15 +147,6 @@ def _find_warnings(tables: EgressTables, policy: EgressPolicy) -> Iterator[str]:
         elif count > MAX_GROUP_NODES:
             yield f"{count:,} nodes match {selector!r}; only the first {MAX_GROUP_NODES} by name are gateways"
         yield ""
-    yield from describe_filtered_labels(policy)
-
-
-def describe_filtered_labels(policy: EgressPolicy) -> Iterator[str]:
-    """Yield a warning if a policy selects pods by a label that identities lack."""
-    terms = (term for each in policy.selectors if each.pods for term in LabelSelector.parse(each.pods).terms)
-    labels = frozenset(Label(DEFAULT_SOURCE, term.key, "") for term in terms)
-    if dropped := labels - _FILTER.identity_labels(labels):
-        yield f"spec.selectors uses the label {min(dropped).key}, which identities do not include by default"
 
 
 def _check_policy(draft: Draft, own: EgressAddress, first: EgressAddress) -> None:

@@ -27,11 +27,13 @@ class Backlog:
     def __init__(self, keys: ExportKeys) -> None:
         self._keys = keys
         tables = (keys.endpoints, keys.backends, keys.identities, keys.nodes)
-        self._kinds = (*tables, keys.membership, keys.encryption, keys.gateways)
+        self._kinds = (*tables, keys.membership, keys.encryption, keys.gateways, keys.selectors)
         order = (
             (keys.membership, True),  # readers validate all rows against it
             (keys.gateways, True),
             (keys.gateways, False),
+            (keys.selectors, True),
+            (keys.selectors, False),
             (keys.backends, False),  # free addresses and blocks before they are reused
             (keys.endpoints, False),
             (keys.nodes, False),

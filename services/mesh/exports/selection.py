@@ -5,8 +5,9 @@ The cost of a change is proportional to the number of affected rows.
 """
 
 from collections import Counter
-from collections.abc import Collection, Mapping
+from collections.abc import Collection, Mapping, Sequence
 from ipaddress import ip_address, ip_network
+from itertools import accumulate
 from typing import Final, Self
 
 import msgspec
@@ -19,6 +20,7 @@ from cilia.contracts.keys import ExportKeys
 from cilia.contracts.label_selectors import LabelSelector
 from cilia.contracts.labels import DEFAULT_SOURCE, NAMESPACE, Label, from_canonical
 from cilia.contracts.mesh import Gateways, Membership
+from cilia.contracts.pod_criteria import MAX_KEY_CHARACTERS, ScopedKey
 from cilia.contracts.tables import Endpoint, Node
 from cilia.runtime.concurrency.split_dict import SplitDict
 from cilia.runtime.concurrency.time_slice import Steps, drain
@@ -37,6 +39,13 @@ class _Pod(msgspec.Struct, frozen=True, gc=False):
 def _as_pod(labels: bytes) -> bytes:
     """Remove ``reserved:ingress``, because clusters refuse each other's reserved labels."""
     return labels.replace(f";{INGRESS}=;".encode(), b";")
+
+
+def _without_values(row: Endpoint) -> bytes:
+    """Encode a row with only the keys of its omitted labels, and no more than a reader accepts."""
+    keys = [each.partition("=")[0] for each in row.omitted_labels or ()]
+    fitting = (key for key, size in zip(keys, accumulate(map(len, keys)), strict=True) if size <= MAX_KEY_CHARACTERS)
+    return msgspec.json.encode(replace(row, omitted_labels=tuple(fitting)))
 
 
 class ExportSelection:
@@ -76,6 +85,7 @@ class ExportSelection:
         for name in list(self._nodes):
             self.set_node(name, None)
         self.set_encryption(Progress())
+        self.set_selectors(())
 
     def adopt(self, loaded: Self, claims: Membership) -> Steps[None]:
         """Hold the backlog now; return the steps that take over the rows of ``loaded``."""
@@ -84,7 +94,8 @@ class ExportSelection:
 
     def _move_rows(self, loaded: Self, claims: Membership) -> Steps[None]:
         self.set_membership(claims)
-        for key in (self._keys.encryption, *(self._keys.nodes + name for name in self._nodes | loaded._nodes)):
+        single = self._keys.encryption, self._keys.selectors
+        for key in (*single, *(self._keys.nodes + name for name in self._nodes | loaded._nodes)):
             self.backlog.want(key, loaded.backlog.wanted.get(key))
             yield
         self._nodes = loaded._nodes
@@ -108,6 +119,10 @@ class ExportSelection:
     def set_encryption(self, progress: Progress) -> None:
         """Export the cluster's encryption progress, unless encryption is off."""
         self.backlog.want(self._keys.encryption, None if progress == Progress() else msgspec.json.encode(progress))
+
+    def set_selectors(self, keys: Sequence[ScopedKey]) -> None:
+        """Export the label keys by which local policies select the pods of remote clusters."""
+        self.backlog.want(self._keys.selectors, msgspec.json.encode(keys) if keys else None)
 
     def set_gateways(self, gateways: Gateways) -> None:
         """Export where the local gateways are, if they move."""
@@ -159,7 +174,7 @@ class ExportSelection:
                 del self._bearers[previous.identity]
         if row is not None and value is not None:
             addresses = tuple(filter(None, (row.ipv4, row.ipv6))) if self._selector.terms else ()
-            self._pods[name] = _Pod(row.identity, addresses, value)
+            self._pods[name] = _Pod(row.identity, addresses, _without_values(row) if row.omitted_labels else value)
             self._bearers.setdefault(row.identity, set()).add(name)
             if row.identity in self._chosen:
                 self._set_pod_exported(name, is_shown=True)

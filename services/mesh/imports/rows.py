@@ -13,10 +13,11 @@ import msgspec
 from msgspec.structs import replace
 
 from cilia.contracts.encryption import Progress, key_problem
-from cilia.contracts.ids import NodeName
+from cilia.contracts.ids import Identity, NodeName
 from cilia.contracts.labels import CLUSTER, DEFAULT_SOURCE, NAMED_PORT, Label, canonical, parse_labels
 from cilia.contracts.mesh import SharedBackend, remote_node
 from cilia.contracts.names import is_label, is_owner, is_subdomain
+from cilia.contracts.pod_criteria import ScopedKey
 from cilia.contracts.tables import Endpoint, Node
 from cilia.model.balancing.fields import MAX_WEIGHT
 from cilia.model.balancing.ports import MAX_PORTS
@@ -51,6 +52,7 @@ class Kind(StrEnum):
     ENDPOINTS = "endpoints"
     BACKENDS = "backends"
     ENCRYPTION = "encryption"
+    SELECTORS = "selectors"
 
 
 KINDS: Final[Mapping[str, Kind]] = {kind.value: kind for kind in Kind}
@@ -201,6 +203,7 @@ def _read_endpoint(bounds: ImportBounds, name: str, value: bytes) -> Candidate:
     needs = sys.intern(f"{Kind.NODES}/{row.node}"), sys.intern(f"{Kind.IDENTITIES}/{row.identity}")
     # The identity's labels have the named ports, and DNS names are local to a cluster.
     ours = replace(row, node=_local_name(bounds, row.node), named_ports=(), dns_names=(), membership=None)
+    ours = replace(ours, twin_identity=Identity(0))  # it could name a local identity
     return Candidate(msgspec.json.encode(ours), needs, tuple(number for _, _, number in own))
 
 
@@ -236,12 +239,21 @@ def _read_encryption(_: ImportBounds, name: str, value: bytes) -> Candidate:
     return Candidate(msgspec.json.encode(row))
 
 
+def _read_selectors(_: ImportBounds, name: str, value: bytes) -> Candidate:
+    _require(name == "keys", "name", name, "must be 'keys'")
+    keys = msgspec.json.decode(value, type=list[ScopedKey])
+    for namespace, _key in keys:
+        _require(not namespace or is_label(namespace), "namespace", namespace, "is not a valid name")
+    return Candidate(msgspec.json.encode(keys))
+
+
 _READERS: Final[Mapping[str, Callable[[ImportBounds, str, bytes], Candidate]]] = {
     Kind.NODES: _read_node,
     Kind.IDENTITIES: _read_identity,
     Kind.ENDPOINTS: _read_endpoint,
     Kind.BACKENDS: _read_backend,
     Kind.ENCRYPTION: _read_encryption,
+    Kind.SELECTORS: _read_selectors,
 }
 
 

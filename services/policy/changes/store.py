@@ -92,6 +92,7 @@ class Store:
         listed: Returns the prefixes that a change refers to through ``toServices``.
         distinguish_nodes: Labels the nodes for a change and its prefixes, before it is stored.
         check_kinds: Refuses the keys whose kinds some process does not know.
+        distinguish_pods: Gives pods the identities that a change needs, before it is stored.
     """
 
     etcd: Etcd
@@ -102,6 +103,7 @@ class Store:
     listed: Callable[[DesiredPolicies], Awaitable[Iterable[str]]]
     distinguish_nodes: Callable[[DesiredPolicies, Iterable[str]], Awaitable[None]] | None = None
     check_kinds: Callable[[Iterable[str]], Awaitable[None]] | None = None
+    distinguish_pods: Callable[[DesiredPolicies], Awaitable[None]] | None = None
     locks: KeyedLock = field(default_factory=KeyedLock)
     """Serialises changes of the same policies, because all but one would conflict and retry."""
 
@@ -231,6 +233,8 @@ class Store:
             await self.reserve(prefixes)  # before the trial, so that its result can be reused
             if self.distinguish_nodes is not None:
                 await self.distinguish_nodes(plan.changed, prefixes)
+            if self.distinguish_pods is not None:
+                await self.distinguish_pods(plan.changed)
             outcome = await self._admit_and_commit(admission, plan.changed, txn)
             if outcome.succeeded:
                 return PoliciesChanged(Revision(outcome.revision), plan.changes)

@@ -31,10 +31,12 @@ from cilia.model.policy.engine.service_peers import listed_prefixes
 from cilia.model.policy.language.enforcement import KEY as ENFORCEMENT_KEY
 from cilia.runtime.concurrency.notify import finishes_within
 from cilia.runtime.concurrency.time_slice import TimeSlice
+from cilia.store.replica.relabelling import wait_relabelled
 from services.policy.gateways.requests import GatewayDenials
 from services.policy.hosts.progress import affected_nodes, wait_for_hosts
 from services.policy.realisation.waiter import RevisionWaiter, first_obstacle
 from services.policy.resolution.informer import PolicyInformer
+from services.policy.resolution.pod_criteria import PendingPolicies
 
 AGENT_SECONDS: Final = 0.5
 NO_IDENTITY: Final = "the ipcache lacks the new addresses, which the identity component provides"
@@ -102,6 +104,12 @@ class ChangeWaiter:
 
     async def wait(self, request: WaitRealised) -> Realised:
         """Wait until a change is usable. On timeout, return the stragglers and their reasons."""
+        deadline = asyncio.get_running_loop().time() + wait_seconds(request.timeout_seconds)
+        progress = await self._wait_for_nodes(request)
+        keys = request.keys or None  # without keys, all earlier changes are awaited too
+        return await wait_relabelled(progress, partial(PendingPolicies(self.informer).read_pending, keys), deadline)
+
+    async def _wait_for_nodes(self, request: WaitRealised) -> Realised:
         informer, began = self.informer, asyncio.get_running_loop().time()
         if not informer.hosts.is_enabled:
             return await self._wait_for_pods(request)

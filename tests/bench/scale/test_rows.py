@@ -13,7 +13,6 @@ from cilia.contracts.ids import Identity
 from cilia.contracts.ipam import RegisterNode
 from cilia.contracts.keys import Keys
 from cilia.contracts.tables import Pool
-from cilia.model.label_filter import read_label_filter
 from cilia.store.kvstore import Reset
 from cilia.store.replica.informer import apply_events
 from cilia.store.replica.unreadable import Unreadable
@@ -43,7 +42,7 @@ async def test_benchmark_writes_same_node_and_pod_data_as_real_components() -> N
     cache = IdentityCache(KEYS)
     pods = Allocator(etcd, KEYS, cache, range(pod.identity, pod.identity + 1), Random(1))
     cidrs = Allocator(etcd, KEYS, cache, prefix_range(), Random(1))
-    requests = Requests(etcd, KEYS, pods, cidrs, read_label_filter(()), cache, lambda: etcd.revision)
+    requests = Requests(etcd, KEYS, pods, cidrs, cache, lambda: etcd.revision)
     asked = msgspec.structs.replace(endpoint_row(pod), identity=Identity(0))
     await requests.publish(PublishEndpoint(asked, tuple(map(str, pod.labels)), entered.incarnation))
 

@@ -62,10 +62,10 @@ async def test_relabelled_pod_changes_its_rules_together_with_its_identity(site)
 
 
 @ipv4_only
-async def test_label_outside_the_identity_selects_no_pod(site):
+async def test_label_selects_a_pod_before_it_is_part_of_the_identity(site):
     await site.apply(policy("one"))
     site.pods.put(replace(record_of(site.client), ignored_labels=("k8s:app=web",)))
-    assert site.way() == "direct"
+    assert site.way() == "one"
 
 
 async def test_failover_to_another_address_resets_tcp_and_moves_udp(site):

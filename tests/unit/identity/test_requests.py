@@ -16,7 +16,6 @@ from cilia.contracts.identity_service import (
 from cilia.contracts.ids import EndpointId, Identity, Incarnation, NodeName, Revision
 from cilia.contracts.keys import Keys
 from cilia.contracts.tables import Endpoint, Node
-from cilia.model.label_filter import read_label_filter
 from cilia.runtime.errors import Refused
 from cilia.store.kvstore import Reset
 from cilia.store.replica.informer import apply_events
@@ -38,7 +37,7 @@ async def service() -> tuple[Requests, FakeEtcd, Incarnation]:
     etcd, cache = FakeEtcd(), IdentityCache(KEYS)
     pods, cidrs = (Allocator(etcd, KEYS, cache, numbers, Random(1)) for numbers in (range(256, 300), prefix_range()))
     incarnation = Incarnation(etcd.set(KEYS.node(N1), node("10.0.0.0/28", "fd00::/64")))
-    return Requests(etcd, KEYS, pods, cidrs, read_label_filter(()), cache, lambda: etcd.revision), etcd, incarnation
+    return Requests(etcd, KEYS, pods, cidrs, cache, lambda: etcd.revision), etcd, incarnation
 
 
 def node(*blocks: str) -> bytes:

@@ -97,9 +97,9 @@ def test_full_cluster_accepts_an_edit_but_no_further_policy(monkeypatch, limit):
         world.apply(manifest("second"))
 
 
-def test_selector_with_a_label_that_no_identity_has_gets_a_warning():
+def test_selector_with_a_label_that_identities_usually_omit_gets_no_warning():
     item = {"podSelector": {"matchLabels": {"pod-template-hash": "a"}}, "namespaceSelector": having(team="a")}
-    assert "uses the label pod-template-hash" in "".join(World().apply(manifest(selectors=[item])).warnings)
+    assert "pod-template-hash" not in "".join(World().apply(manifest(selectors=[item])).warnings)
 
 
 @pytest.mark.parametrize(

@@ -120,7 +120,7 @@ def test_external_ip_can_be_shared_on_different_port_or_protocol(world: World) -
     ("documents", "words"),
     [
         ([service(selector={"app": "wbe"})], "selects no pod in namespace shop"),
-        ([service(selector={"pod-template-hash": "x"})], "identities do not include the label pod-template-hash"),
+        ([service(selector={"pod-template-hash": "x"})], "spec.selector selects no pod in namespace shop"),
         ([service(ports=[{"port": 80, "targetPort": "http"}])], "no selected pod has a port named 'http'"),
         ([service(backends=["2001:db8::1"])], "IPv6 backends are not used"),
         ([balancer()], "pending: no IPv4 address"),

@@ -64,11 +64,13 @@ async def fetch_egress(session: Session, flows: Sequence[RecordedFlow]) -> Egres
         return EgressState()
     labels = {node: row.labels for node, row in (await session.read(EGRESS_NODES)).items()}
     pods: dict[tuple[tuple[str, ...], str], list[Pod]] = {}
+    omitted: dict[tuple[tuple[str, ...], str], tuple[str, ...]] = {}
     for own, row in await find_pods_of(session, (each for each in flows if each.destination.address)):
         name = f"{row.namespace}/{row.name}"
         pods.setdefault((own, workload_of(name, row.owner)), []).append((name, labels.get(row.node)))
+        omitted[own, name] = row.omitted_labels or ()
     nodes = [(node, labels[node.name]) for node in await session.nodes() if node.name in labels]
-    return EgressState(policies, nodes, pods)
+    return EgressState(policies, nodes, pods, omitted)
 
 
 async def find_source_changes(session: Session, changes: Sequence[PolicyChange]) -> list[str]:

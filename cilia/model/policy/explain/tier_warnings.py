@@ -17,7 +17,6 @@ from cilia.model.policy.engine.clusters import tests_cluster
 from cilia.model.policy.engine.engine import Engine
 from cilia.model.policy.engine.reserved import labels_of_prefix
 from cilia.model.policy.engine.rules import (
-    NAMESPACED,
     Action,
     Operator,
     Policy,
@@ -68,7 +67,7 @@ class TierWarnings:
         for spec in with_family_peers(policy, engine.cluster_networks).specs:
             if spec.tier:
                 found += chain(
-                    self._ties(engine, policy.key, spec), _inexact_networks(engine, spec), self._unnamed_resolvers(spec)
+                    self._ties(engine, policy.key, spec), _inexact_networks(spec), self._unnamed_resolvers(spec)
                 )
                 continue
             exposed = tuple(each for each in spec.rules if not protecting_step(policy.key, spec, each))
@@ -101,9 +100,8 @@ class TierWarnings:
                 )
 
 
-def _inexact_networks(engine: Engine, spec: Spec) -> Iterator[str]:
+def _inexact_networks(spec: Spec) -> Iterator[str]:
     for rule in spec.rules:
-        certain = [each for family in rule.by_family for each in family.certain]
         possible = [each for family in rule.by_family for each in family.possible]
         effect = "denies all" if rule.deny else "does not allow any"
         for item in filter(tests_cluster, (item for each in possible for item in each.requirements)):
@@ -113,15 +111,6 @@ def _inexact_networks(engine: Engine, spec: Spec) -> Iterator[str]:
             )
         if REMOTE_NODES in possible:
             yield f"{rule.path}: networks may contain some nodes of other clusters, so the rule {effect} of their nodes"
-        for block in (each.block for each in certain if each.block):
-            split = {*engine.select(Selector((NAMESPACED,), replace(block, one_suffices=True)))}
-            split.difference_update(engine.select(Selector((NAMESPACED,), block)))
-            touched = filter(None, map(engine.peer, split))
-            if not all(any(selects(each, peer) for each in (*certain, *(rule.peers or ()))) for peer in touched):
-                yield (
-                    f"{rule.path}: {block.cidr} contains only some pods of an identity, so the rule {effect} of that "
-                    "identity's pods; select pods by their labels, or give them separate identities with label rules"
-                )
 
 
 def _sample(engine: Engine, selector: Selector) -> list[Peer]:

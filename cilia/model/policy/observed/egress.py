@@ -55,6 +55,8 @@ class EgressState:
     """The nodes with their labels; empty if they are unknown."""
     pods: Mapping[tuple[tuple[str, ...], str], Sequence[Pod]] = field(default_factory=dict)
     """The running pods, by their labels and workload."""
+    omitted_labels: Mapping[tuple[tuple[str, ...], str], tuple[str, ...]] = field(default_factory=dict)
+    """The further labels of a pod, by its recorded labels and its name."""
 
 
 class _Sources:
@@ -62,7 +64,7 @@ class _Sources:
 
     def __init__(self, policies: Iterable[EgressPolicy], state: EgressState) -> None:
         self._policies = [resolve_policy(each, state.nodes) for each in policies]
-        self._knows_nodes = bool(state.nodes)
+        self._knows_nodes, self._omitted = bool(state.nodes), state.omitted_labels
         self._selected: dict[tuple[tuple[str, ...], str], dict[str, Selection]] = {}
         self._prefixes: dict[tuple[str, ...], dict[Network, Selection | None]] = {}
         self._winners: dict[tuple[tuple[str, ...], str], str] = {}
@@ -71,7 +73,7 @@ class _Sources:
         """Return the sources that a pod's flow may have, and the name of the deciding policy."""
         (name, node_labels), labels, address = pod, flow.source.labels, flow.destination.address
         if (selected := self._selected.get((labels, name))) is None:
-            selections = select(self._policies, labels, node_labels, name)
+            selections = select(self._policies, labels + self._omitted.get((labels, name), ()), node_labels, name)
             selected = self._selected[labels, name] = {each.policy.name: each for each in selections}
         if not (winner := self._match(selected, address)):
             return {DIRECT}, ""

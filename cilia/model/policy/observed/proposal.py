@@ -16,6 +16,7 @@ from cilia.contracts.http_requests import RequestSummary
 from cilia.contracts.identities import Reserved
 from cilia.contracts.labels import CLUSTER, NAMED_PORT, NAMESPACE, NAMESPACE_LABELS, Label, parse_labels
 from cilia.contracts.networks import DOCKER_PREFIX
+from cilia.contracts.pod_criteria import NETWORK_KEYS
 from cilia.contracts.protocols import PORTLESS, TRANSPORTS, IpProtocol, protocol_name
 from cilia.model.policy.engine.clusters import UNNAMED, LocalScope
 from cilia.model.policy.engine.rules import RESERVED, Prefix
@@ -276,7 +277,7 @@ def selection_of(end: RecordedPeer, every_label: bool) -> Selection:
         label.key if label.source == "k8s" else f"{label.source}:{label.key}": label.value
         for label in parse_labels(end.labels)
         if label.source != NAMED_PORT
-        and label.key not in (NAMESPACE, CLUSTER)
+        and label.key not in (NAMESPACE, CLUSTER, *NETWORK_KEYS.values())
         and not label.key.startswith((NAMESPACE_LABELS, DOCKER_PREFIX))
         and (every_label or label.key not in REPLICA_LABELS)
     }

@@ -17,7 +17,9 @@ from collections.abc import Iterator, Mapping
 from functools import partial
 from typing import Final, Protocol
 
-from cilia.contracts.ids import EndpointId, NodeName, Revision, history_of
+from msgspec.structs import replace
+
+from cilia.contracts.ids import EndpointId, Identity, NodeName, Revision, history_of
 from cilia.contracts.tables import ENDPOINTS, Endpoint, EndpointKey
 from cilia.runtime.concurrency.backoff import Backoff
 from cilia.runtime.concurrency.notify import Wakeup
@@ -183,10 +185,16 @@ class Republisher:
             suspects = found - suspects
             await asyncio.sleep(SETTLE_SECONDS if found else max(SETTLE_SECONDS, len(rows) / ROWS_PER_SECOND))
 
+    def _is_published(self, pod: Pod, row: Endpoint | None) -> bool:
+        """Compare the fields that the agent sets."""
+        if row and not pod.uid:  # an older identity component drops this field, which only a Pod fills
+            row = replace(row, probe_ports=())
+        return row is not None and replace(row, omitted_labels=None, twin_identity=Identity(0)) == self._row_of(pod)
+
     def _differences(self, rows: Mapping[EndpointId, Endpoint]) -> Iterator[Difference]:
         for pod in self._parts.endpoints:
             row = rows.get(pod.id)
-            if pod.identity and not pod.disconnecting and row != self._row_of(pod):
+            if pod.identity and not pod.disconnecting and not self._is_published(pod, row):
                 yield pod.id, row, pod
         for endpoint, row in rows.items():
             if self._parts.endpoints.get(endpoint) is None and not self._parts.endpoints.is_reserved(endpoint):
@@ -201,7 +209,7 @@ class Republisher:
             return
         self._registered_at, self._is_batch_due = None, history_of(revision) > 0
         for pod in self._parts.endpoints:
-            if pod.id in self._unchecked and not pod.disconnecting and self._row_of(pod) != rows.get(pod.id):
+            if pod.id in self._unchecked and not pod.disconnecting and not self._is_published(pod, rows.get(pod.id)):
                 self._unpublished.add(pod.id)
         self._unchecked.clear()
         for endpoint in rows:

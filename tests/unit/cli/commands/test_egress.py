@@ -220,8 +220,8 @@ def test_a_pod_named_egress_can_be_explained_without_the_word_policy():
     assert reorder_arguments(["explain", "egress", "db", "80"]).words == ["policy", "explain", "egress", "db", "80"]
 
 
-def test_explain_names_no_egress_gateway_for_a_label_that_the_identity_lacks(cluster):
+def test_explain_names_the_egress_gateway_for_a_label_that_the_identity_lacks(cluster):
     script(cluster, "node2")
     cluster.answers["node.node1.endpoint-list"] = LocalEndpoints((replace(POD, ignored_labels=("k8s:app=web",)),))
     run = cluster.run("policy", "explain", "shop/web", PARTNER, "443", "-o", "json")
-    assert (run.code, run.json["egress_paths"]) == (0, [])
+    assert (run.code, [each["gateway"] for each in run.json["egress_paths"]]) == (0, ["node2"])

@@ -135,7 +135,7 @@ class Classifier:
         policies = self._policies
         if not (policies.is_complete or (policies.is_known and pod.id in self._classified)):
             return
-        selections = policies.select(set(pod.labels).difference(pod.ignored_labels), pod.full_name)
+        selections = policies.select(pod.labels, pod.full_name)
         choices = self._choose_groups(pod, selections)
         key = bool(selections), *choices.items()
         if key not in self._cache:

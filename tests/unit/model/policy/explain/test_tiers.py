@@ -115,10 +115,10 @@ def test_author_is_warned_only_if_an_admin_rule_overrides_a_rule(tenant, rules, 
     ] * expected
 
 
-def test_equal_priorities_and_networks_that_split_an_identity_are_reported():
+def test_equal_priorities_are_reported_but_not_networks_with_some_local_pods():
     assert "ClusterNetworkPolicy/a comes first" in warnings(PASS_WEB, cluster_policy("a", ingress("Deny", ALL_PODS)))[0]
     assert not warnings(PASS_WEB, BASELINE)
-    assert "only some pods" in warnings(cluster_policy("a", egress("Accept", {"networks": ["10.0.0.2/32"]})))[0]
+    assert not warnings(cluster_policy("a", egress("Accept", {"networks": ["10.0.0.2/32"]})))
     assert not warnings(cluster_policy("a", egress("Accept", {"networks": ["10.0.0.2/31"]})))
 
 
