@@ -28,7 +28,7 @@ def ingress_class_of(at: Field) -> str:
 def describe_unrelated(at: Field) -> str:
     """Describe an object of a shared kind that is not meant for Cilia, or return ``""``."""
     kind, version = KINDS.get(str(find_value(at.value, "kind"))), str(find_value(at.value, "apiVersion") or "")
-    if kind is None or not kind.feature:
+    if kind is None or not kind.feature or kind.name == "BackendTLSPolicy":  # without it, TLS is off
         return ""
     if kind.name == "ConfigMap" and find_value(at.value, "data", CA_KEY) is None:
         return f"ConfigMap without {CA_KEY}"

@@ -84,7 +84,7 @@ class _Change:
         if changed := self._services:
             realised, warnings = None, changed.warnings
             if arguments.wait and not dry:
-                waiting = await_services(session, changed, arguments.timeout)
+                waiting = await_services(session, changed, arguments)
                 realised, problems = await clusters.wait_in_cluster(session, changed.revision, waiting)
                 warnings += problems
             services = ServicesReport(changed.revision, changed.changes, changed.forecast, warnings, dry, realised)

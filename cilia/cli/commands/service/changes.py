@@ -207,13 +207,15 @@ async def follow_services(arguments: argparse.Namespace, session: Session, chang
     for text in changed.warnings:
         warn(text)
     if arguments.wait and not dry:
-        realised = await await_services(session, changed, arguments.timeout)
+        realised = await await_services(session, changed, arguments)
     return ServicesReport(changed.revision, changed.changes, changed.forecast, changed.warnings, dry, realised)
 
 
-async def await_services(session: Session, changed: ServicesChanged, timeout_seconds: float) -> Realised:
+async def await_services(session: Session, changed: ServicesChanged, arguments: argparse.Namespace) -> Realised:
     """Wait for the Services, and then for the ``toServices`` rules that they affect."""
-    now, keys = asyncio.get_running_loop().time, keys_of(changed)
+    unattached = getattr(arguments, "unattached", ())  # they may be another controller's
+    keys = tuple(key for key in keys_of(changed) if key not in unattached)
+    now, timeout_seconds = asyncio.get_running_loop().time, arguments.timeout
     deadline = now() + timeout_seconds
     realised = await await_realised(session, changed.revision, timeout_seconds, keys=keys, owner="loadbalancer")
     services = tuple(key for key in keys if key.startswith(SERVICE_KEYS))
