@@ -183,3 +183,5 @@ class GatewayRoute(Row, frozen=True, tag="route"):
     """``*`` stands for exactly one label, as in an Ingress."""
     is_fallback: bool = False
     """It ranks after all other routes, as an Ingress's ``defaultBackend`` does."""
+    tenants: tuple[str, ...] = ()
+    """If set, the route has no rules. Only routes of these namespaces get its hosts' requests."""

@@ -33,15 +33,6 @@ _READERS: Final[dict[str, dict[str, Callable[[Value], object]]]] = {
     },
 }
 """The values that have the same name and meaning in Cilia's chart."""
-_PREFIXES: Final = {
-    "io.cilium.nodeipam",
-    "lbipam.cilium.io",
-    "nodeipam.cilium.io",
-    "service.cilium.io",
-    "service.beta.kubernetes.io",
-    "service.kubernetes.io",
-    "cloud.google.com",
-}
 _POLICY_TEXT: Final = "gateways are pods, and use Local so that they see the client's address, as Cilium's do"
 
 
@@ -85,10 +76,7 @@ def _convert_ingress_service(to: Conversion) -> None:
             sources.append(f"{_SERVICE}.loadBalancerIP")
         if found:
             to.write(key, found, *sources)
-    key = "ingressController.ingressLBAnnotationPrefixes"
-    if lost := sorted(set(to.read(key, read_list, list[str]())) - _PREFIXES):
-        to.report(key, Support.UNSUPPORTED, f"annotations of {', '.join(lost)} are not copied to an Ingress's Service")
-    to.accept("Cilia copies these annotations", key)
+    to.accept("Cilia copies the annotations of every load balancer", "ingressController.ingressLBAnnotationPrefixes")
 
 
 def _read_address(value: Value) -> str:

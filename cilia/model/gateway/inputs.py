@@ -33,6 +33,11 @@ class GatewaySettings:
     shared_annotations: Pairs = ()
     shared_service_class: str = ""
 
+    @property
+    def shared_gateway(self) -> str:
+        """The ID of the gateway of shared Ingresses."""
+        return f"{self.shared_namespace}/{self.shared_name}"
+
 
 class PortFacts(NamedTuple):
     """A port of a Service."""
@@ -51,6 +56,8 @@ class ServiceFacts(NamedTuple):
     """Where clients reach it: its LoadBalancer addresses, or for other types its ClusterIPs."""
     problem: str = ""
     """Why it lacks an address, if that is known."""
+    public_address: str = ""
+    """A LoadBalancer address that Cilia has assigned, and that is outside the private ranges."""
 
 
 class SecretFacts(NamedTuple):

@@ -6,6 +6,8 @@ from cilia.contracts.gateway_routes import BackendTls, Filters, Match, Pairs, Ro
 from cilia.contracts.specs import Spec
 
 GROUP: Final = "gateway.networking.k8s.io"
+CERTIFICATE_CLAIM: Final = "tls:"
+"""Prefix of the claim of a wildcard's or default certificate, which owns no host's requests."""
 
 
 class GatewayObject(Spec, frozen=True, kw_only=True):
@@ -249,4 +251,22 @@ class Ingress(GatewayObject, frozen=True):
     labels: Pairs = ()
     annotations: Pairs = ()
     dedicated_keys: tuple[str, ...] = ()
-    """Its annotations that only a dedicated gateway can honour."""
+    """Its annotations that only a dedicated gateway can honour, apart from ``demands``."""
+    demands: Pairs = ()
+    """Its annotations and labels that choose a load balancer, and so who can reach it."""
+    hosts: tuple[str, ...] = ()
+    """What it claims, even if its rules are invalid. The empty host is every unnamed one."""
+    claims: tuple[tuple[str, int], ...] = ()
+    """The Unix time in ns of each claim. The loadbalancer sets it when it stores the Ingress."""
+    allowed_namespaces: tuple[str, ...] = ()
+    """The namespaces that may share its hosts; ``*`` is all."""
+
+    def claim_times(self) -> dict[str, int]:
+        """Return the time of each claim. Without a stored one, it is the Ingress's creation."""
+        return dict.fromkeys(self.hosts, self.created_seconds * 10**9) | dict(self.claims)
+
+    def describe_ineffective(self) -> tuple[str, ...]:
+        """Add the demands on the shared gateway, which only a cluster can check."""
+        keys = (key for key, _ in self.demands if self.mode == "shared")
+        unsure = (f"it is served only if the shared gateway's Service has the same {key}" for key in keys)
+        return *GatewayObject.describe_ineffective(self), *unsure

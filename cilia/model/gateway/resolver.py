@@ -18,6 +18,7 @@ from cilia.model.gateway.resolution.ingress import choose_owner, place_ingress, 
 from cilia.model.gateway.resolution.routes import resolve_route
 from cilia.model.gateway.resolution.state import Stage, State
 from cilia.model.gateway.resolution.status import index_report, report_owner
+from cilia.model.gateway.resolution.tenancy import choose_tenancy, fence_host, held_since
 from cilia.model.gateway.resolution.workloads import finish_workload
 
 
@@ -34,6 +35,10 @@ def _index_set(state: State, found: objects.ListenerSet) -> None:
 def _index_policy(state: State, policy: objects.BackendTlsPolicy) -> None:
     for target in services_of(policy):
         state.tls_policies.add((target.target, target.section), policy)
+        if target.section:
+            state.tls_sections.add(target.target, (target.section, policy.key))
+    if not policy.targets:
+        state.aimless_policies.add(policy.namespace, policy.key)
 
 
 def _index_class(state: State, found: objects.IngressClass) -> None:
@@ -55,7 +60,9 @@ _OBJECT_STEPS: Final[dict[type[GatewayObject], dict[Stage, Callable[[State, Any]
 }
 _OTHER_STEPS: Final[dict[Stage, Callable[[State, str], None]]] = {
     Stage.REPORTS: index_report,
+    Stage.TENANCIES: choose_tenancy,
     Stage.HOSTS: choose_owner,
+    Stage.FENCES: fence_host,
     Stage.WORKLOADS: finish_workload,
 }
 
@@ -91,6 +98,11 @@ class Resolver:
         if found := self.objects.get(key):
             self._state.objects.set(key, None)
             self._schedule(found)
+
+    def date_claims(self, ingress: objects.Ingress, now_ns: int) -> tuple[tuple[str, int], ...]:
+        """Return the claims of a new version. Those that its namespace has keep their time."""
+        times = ((host, held_since(self._state, ingress.namespace, host)) for host in ingress.hosts)
+        return tuple((host, now_ns if since_ns is None else since_ns) for host, since_ns in times)
 
     def needs_service(self, name: str) -> bool:
         """Return True if the rows depend on the Service ``namespace/name``."""

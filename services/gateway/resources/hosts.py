@@ -1,13 +1,15 @@
 """Keeps the virtual hosts of one listener, and serialises only those that change.
 
 Envoy searches one virtual host for each request. In Gateway API, the routes of less specific host
-names compete too, so each virtual host ends with a copy of them.
+names compete too, so each virtual host ends with a copy of them. A host that has *tenants* gets
+only the routes of those namespaces.
 """
 
 import re
 from bisect import bisect_left, insort
 from collections.abc import Iterable, Sequence
 from functools import cached_property
+from itertools import product
 from typing import Final
 
 from cilia.contracts.gateway_routes import GatewayRoute
@@ -18,12 +20,13 @@ from services.gateway.resources.retries import RETRY_RESET
 from services.gateway.resources.routes import Entry, host_condition
 
 MAX_COPIES: Final = 20_000
-"""Copies grow with the product of hosts and wildcard routes. Beyond this number, a listener has one
-virtual host whose routes compare the host name. That bounds memory, but makes requests slower.
+"""Copies grow with the product of hosts and wildcard routes. Beyond this number, host names share
+a virtual host whose routes compare the host name. That bounds memory, but makes requests slower.
 """
 _HOST: Final = "envoy.config.route.v3.VirtualHost"
 _GroupKey = tuple[bool, str]
 """Whether the routes are fallbacks, and their host name."""
+_Tenants = tuple[str, ...]
 _Member = tuple[Entry, bytes]
 """An entry, and its routes as fields of a virtual host."""
 
@@ -46,10 +49,27 @@ class _Group:
 
     def __init__(self, pattern: str, members: Sequence[_Member]) -> None:
         last = next((index for index, (entry, _) in enumerate(members) if entry.matches_all), None)
+        self._all = tuple(members)
+        self._by_tenants: dict[_Tenants, _Group] = {}
         self._members = members[: None if last is None else last + 1]
         self.pattern = pattern
         self.matches_all = last is not None
         self.body = b"".join([body for _, body in self._members])
+
+    def of(self, tenants: _Tenants) -> "_Group":
+        """Return the routes of some namespaces; without any, all routes."""
+        if not tenants or self._namespaces.issubset(tenants):
+            return self
+        present = tuple(each for each in tenants if each in self._namespaces)
+        if present not in self._by_tenants:
+            self._by_tenants[present] = _Group(
+                self.pattern, [each for each in self._all if each[0].namespace in present]
+            )
+        return self._by_tenants[present]
+
+    @cached_property
+    def _namespaces(self) -> set[str]:
+        return {entry.namespace for entry, _ in self._all}
 
     @cached_property
     def size(self) -> int:
@@ -78,6 +98,8 @@ class Hosts:
         self._members: dict[_GroupKey, list[_Member]] = {}
         self._groups: dict[_GroupKey, _Group] = {}
         self._dirty: set[_GroupKey] = {(False, hostname)}
+        self._fences: dict[str, list[str]] = {}
+        self._tenants: dict[str, _Tenants] = {}
         self._copies: dict[str, int] = {}
         """The name of each virtual host -> the number of routes that it copies."""
         self._bodies: dict[str, bytes] = {}
@@ -85,13 +107,17 @@ class Hosts:
     def set_foreign(self, patterns: frozenset[str]) -> None:
         """Leave out the host names that belong to other listeners."""
         self._listeners = patterns | {self._hostname}
-        self._dirty.update(self._members)
+        self._dirty.update(self._members, ((False, each) for each in self._tenants))
 
     def add(self, part: str, route: GatewayRoute, patterns: Iterable[str], entries: Sequence[Entry]) -> None:
         """Add a route's entries to its host names."""
         placed = self._placed[part] = []
         for pattern in patterns:
             key = route.is_fallback, pattern
+            if route.tenants:
+                self._fences.setdefault(part, []).append(pattern)
+                self._tenants[pattern] = route.tenants
+                self._dirty.add(key)
             is_narrow = route.has_one_label_wildcards and pattern.startswith("*")
             for entry in (_for_one_label(each, pattern) for each in entries) if is_narrow else entries:
                 member = entry, _join(entry.routes)
@@ -101,6 +127,9 @@ class Hosts:
 
     def remove(self, part: str) -> None:
         """Remove a route's entries, if it has any."""
+        for pattern in self._fences.pop(part, ()):
+            self._tenants.pop(pattern, None)
+            self._dirty.add((False, pattern))
         for key, member in self._placed.pop(part, ()):
             del self._members[key][bisect_left(self._members[key], member)]
             self._dirty.add(key)
@@ -113,15 +142,26 @@ class Hosts:
         for host in self._regroup():
             self._bodies.pop(host, None)
             self._copies.pop(host, None)
-            has_routes = (False, host) in self._groups or (True, host) in self._groups
+            has_routes = (False, host) in self._groups or (True, host) in self._groups or host in self._tenants
             if host == self._hostname or (has_routes and best_pattern(host, self._listeners) == self._hostname):
                 self._copies[host] = sum(each.size for each in self._competing(host) if each.pattern != host)
         if sum(self._copies.values()) > MAX_COPIES:
-            keys = sorted(self._groups, key=lambda key: (key[0], host_rank(key[1]), key[1]))
-            return _virtual_host(self._hostname, (self._groups[key].guarded_body for key in keys))
+            return b"".join(self._serialise_guarded())
         for host in self._copies.keys() - self._bodies.keys():
-            self._bodies[host] = _virtual_host(host, (each.body for each in self._competing(host)))
+            self._bodies[host] = _virtual_host([host], (each.body for each in self._competing(host)))
         return b"".join(map(self._bodies.__getitem__, sorted(self._bodies)))
+
+    def _serialise_guarded(self) -> Iterable[bytes]:
+        """Yield one virtual host for all host names that have the same tenants."""
+        together: dict[_Tenants, list[str]] = {}
+        for host in sorted(self._copies):
+            together.setdefault(self._tenants.get(host, ()), []).append(host)
+        for tenants, hosts in together.items():
+            patterns = sorted({each for host in hosts for each in covering_patterns(host)})
+            keys = product((False, True), sorted(patterns, key=host_rank))
+            yield _virtual_host(
+                hosts, (self._groups[key].of(tenants).guarded_body for key in keys if key in self._groups)
+            )
 
     def _regroup(self) -> set[str]:
         """Rebuild the groups that changed. Return the host names that they affect."""
@@ -141,7 +181,7 @@ class Hosts:
         for is_fallback in (False, True):
             for pattern in covering_patterns(host):
                 if group := self._groups.get((is_fallback, pattern)):
-                    yield group
+                    yield (group := group.of(self._tenants.get(host, ())))
                     if group.matches_all:
                         return
 
@@ -155,6 +195,6 @@ def _join(routes: Iterable[bytes]) -> bytes:
     return b"".join(embed(_HOST, "routes", each) for each in routes)
 
 
-def _virtual_host(pattern: str, routes: Iterable[bytes]) -> bytes:
-    head = encode(_HOST, name=pattern or "*", domains=[pattern or "*"])
+def _virtual_host(patterns: Sequence[str], routes: Iterable[bytes]) -> bytes:
+    head = encode(_HOST, name=patterns[0] or "*", domains=[each or "*" for each in patterns])
     return embed(ROUTES, "virtual_hosts", b"".join((head, *routes)))

@@ -11,7 +11,7 @@ from typing import Final, NamedTuple
 from cilia.contracts.gateway_routes import BackendProtocol, Filters, GatewayRoute, Match, MatchType, RouteRule, Upstream
 from cilia.contracts.gateways import GatewayListener
 from cilia.envoy.xds.messages import Message
-from cilia.model.gateway.matching.order import MatchRank, match_rank
+from cilia.model.gateway.matching.order import MatchRank, match_rank, namespace_of
 from cilia.model.gateway.matching.paths import matched_path
 from services.gateway.resources.clusters import Clusters
 from services.gateway.resources.denials import Denials, route_guard
@@ -35,6 +35,7 @@ class Entry(NamedTuple):
     position: int
     routes: tuple[bytes, ...]
     matches_all: bool
+    namespace: str
 
 
 class _Share(NamedTuple):
@@ -84,7 +85,7 @@ def route_entries(
                     routes.append(encode(_ROUTE, **fields, direct_response=failure))
             guard = guard_headers(match.headers)
             guarded = tuple(each + guard for each in routes)
-            yield Entry(match_rank(route, rule, match), part, position, guarded, match == Match())
+            yield Entry(match_rank(route, rule, match), part, position, guarded, match == Match(), namespace_of(route))
 
 
 def _shares(rule: RouteRule) -> Iterator[_Share]:

@@ -75,6 +75,8 @@ def plan_objects(
     """
     catalog, keys = cache.catalog, LoadBalancerKeys(config.cluster)
     desired = {key: new and _aged(new, catalog.objects.get(key)) for key, new in desired.items()}
+    for feature in cache.admissions:
+        desired = yield from feature.complete(desired)
     changes = tuple(_change_of(cache, key, new, author) for key, new in desired.items())
     for feature in cache.admissions:
         orphans = yield from feature.find_orphans(desired)

@@ -28,6 +28,9 @@ class GatewayAdmission(Admission):
     def __init__(self, tables: GatewayTables) -> None:
         self._tables = tables
 
+    def complete(self, desired: Desired) -> Steps[Desired]:
+        return self._tables.date_claims(desired)
+
     def check_author(self, old: ServiceObject, new: ServiceObject | None, author: str) -> None:
         if (
             old.author == GATEWAY_AUTHOR != author

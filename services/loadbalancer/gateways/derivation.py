@@ -6,6 +6,7 @@ the loadbalancer therefore derive the same rows for a revision.
 
 from collections.abc import Iterator, Mapping
 from functools import partial
+from ipaddress import ip_address
 from typing import Final, NamedTuple
 
 from msgspec.json import decode
@@ -16,11 +17,12 @@ from cilia.contracts.gateway_secrets import MISSING, SecretAccess, SecretCheck, 
 from cilia.contracts.gateways import GatewayKey, GatewayListener, GatewayObjectStatus, GatewayPart, GatewayWorkload
 from cilia.contracts.kinds import KINDS, kind_of
 from cilia.contracts.service_objects import ServiceObject, ServiceSpec
-from cilia.contracts.services import ServiceType
+from cilia.contracts.services import NODE_CLASS, ServiceType
 from cilia.model.allocation.catalog import key_of
 from cilia.model.allocation.index import Index, assign
 from cilia.model.gateway.facts import read_ports
 from cilia.model.gateway.inputs import Changes, GatewaySettings, SecretFacts, ServiceFacts, Serving
+from cilia.model.gateway.objects import BackendTlsPolicy, Ingress
 from cilia.model.gateway.resolver import Resolver
 from cilia.runtime.concurrency.time_slice import Steps
 from cilia.store.kvstore import Event
@@ -31,9 +33,9 @@ from services.loadbalancer.gateways.reports import (
     digest_of,
     with_pending,
 )
-from services.loadbalancer.state.readers import gateway_object
+from services.loadbalancer.state.readers import gateway_object, with_claims
 from services.loadbalancer.tables.cache import Cache
-from services.loadbalancer.tables.hooks import FeatureTables
+from services.loadbalancer.tables.hooks import Desired, FeatureTables
 
 GATEWAY_KINDS: Final = frozenset(name for name, kind in KINDS.items() if kind.feature)
 
@@ -100,7 +102,7 @@ class GatewayTables(FeatureTables):
     @property
     def shared_gateway(self) -> str:
         """The ID of the gateway of shared Ingresses, whose Service outlives them."""
-        return f"{self._settings.shared_namespace}/{self._settings.shared_name}"
+        return self._settings.shared_gateway
 
     @property
     def is_damaged(self) -> bool:
@@ -177,7 +179,7 @@ class GatewayTables(FeatureTables):
         Only the resolver gets the change. Its next run returns to the stored objects, and so has
         little to do if the change was stored.
         """
-        if not (self.is_used or any(map(self._depends_on, desired))):
+        if not (self.is_used or self._previewed or any(map(self._depends_on, desired))):
             return {}
         self._previewed = desired
         self._changed_objects.update(desired)
@@ -190,6 +192,21 @@ class GatewayTables(FeatureTables):
         yield from self.preview(desired)
         return set() if self.is_damaged else self.workloads.keys() - self._resolver.workloads.keys()
 
+    def date_claims(self, desired: Desired) -> Steps[Desired]:
+        """Return the objects of a change, with the time of each Ingress's claims."""
+        dated = dict(desired)
+        ingresses = [(key, new) for key, new in desired.items() if new and kind_of(key) == Ingress.kind]
+        if ingresses:
+            yield from self.preview({})  # the resolver may still have a change that was not stored
+        for key, new in ingresses:
+            old = self._catalog.objects.get(key)
+            is_same = old is not None and old.document == new.document
+            if isinstance(spec := gateway_object(old if is_same else new), Ingress):
+                claims = spec.claims if is_same else self._resolver.date_claims(spec, new.applied_ns)
+                dated[key] = with_claims(new, claims)
+            yield
+        return dated
+
     def _make_resolver(self) -> Resolver:
         return Resolver(self._settings, find_service=self._find_service, find_secret=self._find_secret)
 
@@ -197,7 +214,7 @@ class GatewayTables(FeatureTables):
         self._settings = settings
         self._resolver = self._make_resolver()
         self._resolved = Changes(dict.fromkeys(self.parts), dict.fromkeys(self.workloads), dict.fromkeys(self.statuses))
-        self._changed_objects.update(filter(self._depends_on, self._catalog.objects))
+        self._changed_objects.update(filter(self._depends_on, (*self._catalog.objects, *self._catalog.damaged)))
         for gateway, report in self.reports.items():
             self._set_report(gateway, report)
 
@@ -212,6 +229,9 @@ class GatewayTables(FeatureTables):
                 self._resolver.set_service(name, self._find_service(name))
             elif spec := gateway_object(self._find_object(key)):
                 self._resolver.put(spec)
+            elif kind == BackendTlsPolicy.kind and key in self._catalog.damaged and key not in self._previewed:
+                namespace, _, own = name.partition("/")
+                self._resolver.put(BackendTlsPolicy(name=own, namespace=namespace, problem="it cannot be read"))
             else:
                 self._resolver.delete(key)
             yield
@@ -231,7 +251,9 @@ class GatewayTables(FeatureTables):
             return ServiceFacts(read_ports(found.document))
         row = held.service
         addresses = row.balancer_ips if row.type is ServiceType.LOAD_BALANCER else row.cluster_ips
-        return ServiceFacts(read_ports(found.document), addresses, row.pending)
+        is_own = isinstance(found.spec, ServiceSpec) and found.spec.balancer_class in ("", NODE_CLASS)
+        public = (each for each in row.balancer_ips if is_own and ip_address(each).is_global)
+        return ServiceFacts(read_ports(found.document), addresses, row.pending, next(public, ""))
 
     def _find_secret(self, name: str) -> SecretFacts | None:
         """An unknown secret counts as usable, so that an outage closes no listener."""

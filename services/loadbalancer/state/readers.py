@@ -24,7 +24,7 @@ from cilia.model.allocation.catalog import BalancerPool
 from cilia.model.allocation.pod_pools import check_stored
 from cilia.model.allocation.records import Allocation
 from cilia.model.balancing.parse import parse_object
-from cilia.model.gateway.objects import GatewayObject
+from cilia.model.gateway.objects import GatewayObject, Ingress
 from cilia.model.policy.stored.recovery import decode_document, lenient_mapping
 from cilia.runtime.net.spans import ip_to_int
 
@@ -61,6 +61,8 @@ def to_row(found: ServiceObject) -> PolicyObject:
     spec = found.spec
     row = PolicyObject(spec.kind, spec.namespace, spec.name, found.document, found.author, found.applied_ns)
     aged = gateway_object(found)
+    if isinstance(aged, Ingress):
+        row = replace(row, claims=aged.claims)
     return replace(row, generation=aged.generation, created_seconds=aged.created_seconds) if aged else row
 
 
@@ -77,13 +79,20 @@ def with_age(found: ServiceObject, generation: int, created_seconds: int) -> Ser
     return replace(found, spec=replace(spec, generation=generation, created_seconds=created_seconds))
 
 
+def with_claims(found: ServiceObject, claims: tuple[tuple[str, int], ...]) -> ServiceObject:
+    """Give an Ingress the times of its claims."""
+    spec = gateway_object(found)
+    return replace(found, spec=replace(spec, claims=claims)) if isinstance(spec, Ingress) else found
+
+
 def _parse_row(row: PolicyObject) -> ServiceObject:
     source = Document("etcd", is_stored=True, is_imported=is_imported(row.author))
     try:
         spec = parse_object(Field(source, "", decode_document(row.document)), row.namespace).spec
     except BadPolicy as error:
         raise ValueError(error.without_place) from error
-    return with_age(ServiceObject(spec, row.document, row.author, row.applied_ns), row.generation, row.created_seconds)
+    found = with_claims(ServiceObject(spec, row.document, row.author, row.applied_ns), row.claims)
+    return with_age(found, row.generation, row.created_seconds)
 
 
 def _selectors_of(spec: AnySpec) -> list[str]:

@@ -58,6 +58,11 @@ class Admission:
     def require_enabled(self, keys: Iterable[str]) -> None:
         """Refuse to store objects that the component's settings do not allow."""
 
+    def complete(self, desired: Desired) -> Steps[Desired]:
+        """Return the objects with what the feature stores beside their documents."""
+        yield
+        return desired
+
     def check_author(self, old: ServiceObject, new: ServiceObject | None, author: str) -> None:
         """Refuse to change a stored object that the feature maintains."""
 

@@ -67,3 +67,35 @@ async def test_less_specific_hosts_and_then_fallbacks_get_what_a_host_leaves(gat
         ("query", "/?q=c&q=a%20b", 404),
     ):
         await check(gateway, parts, Request(gateway.port, host, path), expected)
+
+
+async def test_fenced_host_gets_only_the_less_specific_routes_of_its_tenants(gateway):
+    await gateway.add_backends("own", "wide", "any", "fallback")
+    parts = {
+        "web": listener(gateway.port),
+        "0": route(rule("/own", "own"), hosts=["a.test"], source="Ingress/shop/a"),
+        "1": route(rule("/", "wide"), hosts=["*.test"], source="Ingress/other/b", has_one_label_wildcards=True),
+        "2": route(rule("/any", "any"), source="Ingress/friend/c"),
+        "3": route(rule("/", "fallback"), source="Ingress/other/d", is_fallback=True),
+        "4": route(hosts=["a.test"], source="", tenants=("friend", "shop")),
+        "5": route(hosts=["bare.test"], source="", tenants=("shop",)),
+        "6": route(hosts=["*.shop.test"], source="", tenants=("shop",)),
+        "7": route(rule("/own", "own"), hosts=["open.shop.test"], source="Ingress/friend/a"),
+    }
+    await gateway.update(parts)
+    for host, path, expected in (
+        ("a.test", "/own", "own"),
+        ("A.test.:81", "/login", 404),
+        ("a.test", "/any", "any"),
+        ("bare.test", "/any", 404),
+        ("b.shop.test", "/any", 404),
+        ("open.shop.test", "/own", "own"),
+        ("open.shop.test", "/login", "fallback"),
+        ("b.test", "/login", "wide"),
+        ("unknown", "/login", "fallback"),
+    ):
+        await check(gateway, parts, Request(gateway.port, host, path), expected)
+    await gateway.update({"4": None, "5": None})
+    del parts["4"], parts["5"]
+    for host in ("a.test", "bare.test"):
+        await check(gateway, parts, Request(gateway.port, host, "/login"), "wide")

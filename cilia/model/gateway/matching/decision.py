@@ -14,7 +14,7 @@ from cilia.model.gateway.matching.hosts import (
     misdirects_all_hosts,
     normalise_host,
 )
-from cilia.model.gateway.matching.order import match_rank
+from cilia.model.gateway.matching.order import match_rank, namespace_of
 from cilia.model.gateway.matching.paths import matched_path, normalise_target, target_problem
 from cilia.model.http.limits import compile_expression
 
@@ -107,10 +107,11 @@ def decide(parts: Mapping[str, Part], request: Request) -> Decision:
 
 def _best_rule(parts: Mapping[str, Part], listener: str, request: Request, *, is_http: bool) -> Decision | None:
     host = normalise_host(request.host)
+    tenants = _find_tenants(parts, listener, host)
     candidates = [
         ((route.is_fallback, host_rank(pattern), match_rank(route, rule, match), name), route, rule, match)
         for name, route in parts.items()
-        if isinstance(route, GatewayRoute)
+        if isinstance(route, GatewayRoute) and (not tenants or namespace_of(route) in tenants)
         for pattern in _matching_patterns(route, listener, host, is_http=is_http)
         for rule in route.rules
         for match in (rule.matches if is_http else (Match(),))
@@ -120,6 +121,15 @@ def _best_rule(parts: Mapping[str, Part], listener: str, request: Request, *, is
         return None
     _, route, rule, match = min(candidates, key=lambda each: each[0])
     return Decision(Outcome.ROUTED, route=route, rule=rule, match=match, path=request.path)
+
+
+def _find_tenants(parts: Mapping[str, Part], listener: str, host: str) -> tuple[str, ...]:
+    """Return the only namespaces that may serve a host, as its most specific pattern has them."""
+    found: dict[str, tuple[str, ...]] = {}
+    for route in (each for each in parts.values() if isinstance(each, GatewayRoute)):
+        for pattern in (name for each in route.attachments if each.listener == listener for name in each.hostnames):
+            found[pattern] = route.tenants or found.get(pattern, ())
+    return found.get(best_pattern(host, found) or "", ())
 
 
 def _matching_patterns(route: GatewayRoute, listener: str, host: str, *, is_http: bool) -> Iterator[str]:

@@ -17,6 +17,11 @@ def route_rank(route: GatewayRoute) -> RouteRank:
     return route.created_seconds, name, kind
 
 
+def namespace_of(route: GatewayRoute) -> str:
+    """Return the namespace of a route's object."""
+    return route.source.partition("/")[2].partition("/")[0]
+
+
 def match_rank(route: GatewayRoute, rule: RouteRule, match: Match) -> MatchRank:
     """Rank one match of a rule."""
     service, method = match.grpc_lengths

@@ -10,6 +10,7 @@ from cilia.contracts.gateway_routes import Pairs
 from cilia.contracts.labels import NAME_OF_NAMESPACE
 from cilia.manifests.documents import Field, Mapping
 from cilia.model.balancing.fields import forbid, read_port, read_selector_text, read_subdomain, refuse_repeats
+from cilia.model.gateway.exposure import chooses_balancer
 from cilia.model.gateway.objects import GROUP, ClientValidation, Gateway, Listener, ListenerSet, Reference
 from cilia.model.gateway.parsing import fields
 from cilia.model.gateway.parsing.fields import choice, matching, read_list, read_reference, read_text
@@ -119,6 +120,13 @@ def _read_infrastructure(body: Mapping, gateway: Gateway) -> Gateway:
     )
 
 
+def _read_own_annotations(body: Mapping, gateway: Gateway) -> Gateway:
+    """Add those that choose a load balancer, because other implementations take them from there."""
+    given = ((key, at.text()) for key, at in body.inner("metadata").inner("annotations"))
+    found = dict(each for each in given if chooses_balancer(*each)) | dict(gateway.annotations)
+    return replace(gateway, annotations=tuple(sorted(found.items())))
+
+
 def _read_pairs(body: Mapping, read: Callable[[Field], str], most: int) -> Pairs:
     found = sorted((kubernetes_key(at, key)[1], read(at)) for key, at in body.labels())
     if len(found) > most:
@@ -183,5 +191,7 @@ def _read_set(body: Mapping, found: ListenerSet) -> ListenerSet:
     return _read_listeners(body, found)
 
 
-GATEWAY: Final = staged(Gateway, _read_access, _read_class, _read_listeners, _read_addresses, _read_infrastructure)
+GATEWAY: Final = staged(
+    Gateway, _read_access, _read_class, _read_listeners, _read_addresses, _read_infrastructure, _read_own_annotations
+)
 LISTENER_SET: Final = staged(ListenerSet, _read_parent, _read_set)

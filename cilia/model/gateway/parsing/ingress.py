@@ -1,23 +1,28 @@
 """Parses an Ingress, with Cilium's annotations."""
 
 import re
+from collections.abc import Iterator
 from typing import Final
 
 from msgspec.structs import replace
 
 from cilia.contracts.gateway_routes import Match, MatchType, Pairs
 from cilia.contracts.names import suggest
-from cilia.manifests.documents import Field, Mapping
+from cilia.manifests.documents import Field, Mapping, Value
 from cilia.manifests.errors import BadPolicy
-from cilia.manifests.shared_kinds import ingress_class_of
-from cilia.model.balancing.annotations import OLD_IPAM_NAMES, RANGES, as_number
+from cilia.manifests.shared_kinds import find_value, ingress_class_of
+from cilia.model.balancing.annotations import OLD_IPAM_NAMES, as_list, as_number
 from cilia.model.balancing.fields import read_label, read_port, read_subdomain
-from cilia.model.gateway.objects import Ingress, IngressPath, Reference
+from cilia.model.gateway.exposure import chooses_balancer, is_of_tool, means_internal
+from cilia.model.gateway.objects import CERTIFICATE_CLAIM, Ingress, IngressPath, Reference
 from cilia.model.gateway.parsing import fields
 from cilia.model.gateway.parsing.matches import read_normal_path
 from cilia.model.gateway.parsing.routes import read_server_name
 from cilia.model.gateway.parsing.stages import describe, staged, unsupported
 
+ALLOWED_NAMESPACES: Final = "ingress.cilia.io/allowed-namespaces"
+LOADBALANCER_CLASS: Final = "ingress.cilium.io/loadbalancer-class"
+SERVICE_TYPE: Final = "ingress.cilium.io/service-type"
 _PREFIXES: Final = ("io.cilium.ingress/", "ingress.cilium.io/")
 """The older spelling is first, so that the current one replaces it."""
 _SERVICE_FIELDS: Final = {
@@ -28,8 +33,10 @@ _SERVICE_FIELDS: Final = {
 _NODE_PORTS: Final = ("insecure-node-port", "secure-node-port")
 _DEDICATED: Final = (*_SERVICE_FIELDS, *_NODE_PORTS)
 _NAMES: Final = (*_DEDICATED, "loadbalancer-mode", "tls-passthrough", "force-https", "request-timeout")
-_KNOWN: Final = {prefix + name: name for prefix in _PREFIXES for name in _NAMES}
-_COPIED: Final = (
+_KNOWN: Final = {prefix + name: name for prefix in _PREFIXES for name in _NAMES} | {
+    ALLOWED_NAMESPACES: ALLOWED_NAMESPACES
+}
+_OF_SERVICES: Final = (
     *("lbipam.cilium.io/", "service.cilium.io/", "service.cilia.io/", *OLD_IPAM_NAMES.values()),
     *("service.beta.kubernetes.io/", "service.kubernetes.io/", "cloud.google.com/", "io.cilium.nodeipam/"),
 )
@@ -39,6 +46,7 @@ _CONTROLLER_RE: Final = re.compile(
 _GUARD_RE: Final = re.compile(
     r"/.*(auth|jwt|(white|allow|black|deny|block)-?list|source-range|inbound-cidrs|middlewares|plugins|snippet)"
 )
+_CLAIM_RE: Final = re.compile(rf"({CERTIFICATE_CLAIM})?((\*\.)?{fields.DOMAIN})?")
 _SWITCHES: Final = {
     **dict.fromkeys(("enabled", "true", "t", "1"), True),
     **dict.fromkeys(("disabled", "false", "f", "0"), False),
@@ -49,6 +57,21 @@ _read_duration: Final = fields.matching(r"0|([0-9]{1,7}(\.[0-9]+)?(ms|h|m|s)){1,
 def _read_class(body: Mapping, ingress: Ingress) -> Ingress:
     body.inner("spec").read("ingressClassName", read_subdomain, "")
     return replace(ingress, class_name=ingress_class_of(body.at))
+
+
+def _read_hosts(body: Mapping, ingress: Ingress) -> Ingress:
+    """Tolerate errors, so that a faulty edit does not give the hosts to another namespace."""
+
+    def listed(value: Value, *path: str) -> list[Value]:
+        return found if isinstance(found := find_value(value, *path), list) else []
+
+    spec = find_value(body.at.value, "spec")
+    hosts = [str(find_value(each, "host") or "") for each in listed(spec, "rules")]
+    hosts += [""] if find_value(spec, "defaultBackend") else []
+    for entry in listed(spec, "tls"):
+        named = map(str, listed(entry, "hosts") or [""])
+        hosts += (CERTIFICATE_CLAIM + each if each[:1] in ("", "*") else each for each in named)
+    return replace(ingress, hosts=tuple(each for each in dict.fromkeys(hosts) if _CLAIM_RE.fullmatch(each)))
 
 
 def _read_rules(body: Mapping, ingress: Ingress) -> Ingress:
@@ -112,8 +135,9 @@ def _read_backend(at: Field, namespace: str) -> Reference:
 
 def _read_annotations(body: Mapping, ingress: Ingress) -> Ingress:
     annotations = dict(sorted(body.inner("metadata").inner("annotations"), key=lambda each: each[0]))
-    copied = {key: at.text() for key, at in annotations.items() if key.startswith(_COPIED)}
-    labels = sorted((key, at.text()) for key, at in body.inner("metadata").inner("labels") if key.startswith(_COPIED))
+    copied = {key: at.text() for key, at in annotations.items() if _is_for_service(key)}
+    labels = sorted((key, at.text()) for key, at in body.inner("metadata").inner("labels"))
+    labels = [each for each in labels if each[0].startswith(_OF_SERVICES) or chooses_balancer(*each)]
     problems, warnings = [ingress.problem], []
     for key, name in _KNOWN.items():
         try:
@@ -123,21 +147,37 @@ def _read_annotations(body: Mapping, ingress: Ingress) -> Ingress:
     for key, at in annotations.items():
         if key in _KNOWN or key in copied or not _CONTROLLER_RE.match(key) or _allows_everyone(key, at):
             continue
-        if _GUARD_RE.search(key) and at.text() not in ("", "false"):
+        if (_GUARD_RE.search(key) and at.text() not in ("", "false")) or means_internal(key, at.text()):
             problems.append(f"the annotation {key} may restrict access, and Cilia does not enforce it")
         else:
-            warnings.append(f"the annotation {key} has no effect{suggest(key, _KNOWN) if 'cilium' in key else ''}")
+            warnings.append(f"the annotation {key} has no effect{suggest(key, _KNOWN) if 'cili' in key else ''}")
     if ingress.forces_https and not ingress.certificates:
         warnings.append("the annotation ingress.cilium.io/force-https has no effect without spec.tls")
+    demands = (*(each for each in (*copied.items(), *labels) if chooses_balancer(*each)), *_demand_service(ingress))
+    dedicated = (key for key in annotations if key.startswith(_OF_SERVICES) or _KNOWN.get(key) in _DEDICATED)
     ingress = replace(
         ingress,
+        demands=demands,
         labels=tuple(labels),
         annotations=tuple(copied.items()),
-        dedicated_keys=tuple(key for key in annotations if key in copied or _KNOWN.get(key) in _DEDICATED),
+        dedicated_keys=tuple(key for key in dedicated if key not in dict(demands)),
         problem=next(filter(None, problems), ""),
         warnings=tuple(warnings),
     )
     return as_shared(ingress) if ingress.mode == "shared" else ingress
+
+
+def _is_for_service(key: str) -> bool:
+    """Any unknown annotation may be the one that keeps a cloud's load balancer internal."""
+    return key.startswith(_OF_SERVICES) or not (_CONTROLLER_RE.match(key) or is_of_tool(key))
+
+
+def _demand_service(ingress: Ingress) -> Iterator[tuple[str, str]]:
+    service = dict(ingress.service)
+    if service.get("type") == "NodePort":
+        yield SERVICE_TYPE, "NodePort"
+    if "loadBalancerClass" in service:
+        yield LOADBALANCER_CLASS, service["loadBalancerClass"]
 
 
 def _allows_everyone(key: str, at: Field) -> bool:
@@ -150,6 +190,9 @@ def _apply(ingress: Ingress, name: str, at: Field) -> Ingress:
     if name in _SERVICE_FIELDS:
         field, read = _SERVICE_FIELDS[name]
         return replace(ingress, service=(*ingress.service, (field, read(at))))
+    if name == ALLOWED_NAMESPACES:
+        names = ("*" if each.value == "*" else read_label(each) for each in as_list(at) if each.value)
+        return replace(ingress, allowed_namespaces=tuple(names))
     if name in _NODE_PORTS:
         port, (http, https) = read_port(as_number(at)), ingress.node_ports
         return replace(ingress, node_ports=(http, port) if name == "secure-node-port" else (port, https))
@@ -164,10 +207,8 @@ def _apply(ingress: Ingress, name: str, at: Field) -> Ingress:
 
 def as_shared(ingress: Ingress) -> Ingress:
     """Report the annotations that the shared gateway cannot honour."""
-    texts = {key: f"the annotation {key} has no effect on the shared gateway" for key in ingress.dedicated_keys}
-    problem = texts.pop(RANGES, "")
-    warnings = (*ingress.warnings, *texts.values())
-    return replace(ingress, mode="shared", dedicated_keys=(), problem=ingress.problem or problem, warnings=warnings)
+    warnings = (f"the annotation {key} has no effect on the shared gateway" for key in ingress.dedicated_keys)
+    return replace(ingress, mode="shared", dedicated_keys=(), warnings=(*ingress.warnings, *warnings))
 
 
 def _limit_passthrough(_: Mapping, ingress: Ingress) -> Ingress:
@@ -177,7 +218,10 @@ def _limit_passthrough(_: Mapping, ingress: Ingress) -> Ingress:
     lost = [f"the path {each.host}{each.match.path}" for each in ingress.paths if each not in paths]
     lost += ["spec.defaultBackend"] if ingress.default_backend else []
     warnings = (f"{each} has no effect: tls-passthrough needs a host and the path /" for each in lost)
-    return replace(ingress, paths=paths, default_backend=None, warnings=(*ingress.warnings, *warnings))
+    hosts = tuple(filter(None, ingress.hosts))
+    return replace(ingress, paths=paths, hosts=hosts, default_backend=None, warnings=(*ingress.warnings, *warnings))
 
 
-FORMAT: Final = staged(Ingress, _read_class, _read_rules, _read_certificates, _read_annotations, _limit_passthrough)
+FORMAT: Final = staged(
+    Ingress, _read_class, _read_hosts, _read_rules, _read_certificates, _read_annotations, _limit_passthrough
+)

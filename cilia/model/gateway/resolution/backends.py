@@ -9,13 +9,14 @@ from msgspec.structs import replace
 from cilia.contracts.gateway_routes import BackendProtocol, Filters, RequestMirror, RouteBackend, RouteRule, Upstream
 from cilia.contracts.gateways import GatewayObjectStatus, ParentStatus
 from cilia.manifests.objects import write_json
-from cilia.model.gateway.inputs import PortFacts
+from cilia.model.gateway.inputs import PortFacts, ServiceFacts
 from cilia.model.gateway.objects import Backend, BackendTlsPolicy, GatewayObject, Mirror, Reference, Rule
 from cilia.model.gateway.resolution.conditions import Fault, condition, fault_if
 from cilia.model.gateway.resolution.references import check_grant, find_authorities
 from cilia.model.gateway.resolution.state import State
 
 _MAX_ANCESTORS: Final = 16
+_TLS_PROTOCOLS: Final = ("https", "kubernetes.io/wss")
 
 
 @dataclass(slots=True)
@@ -63,8 +64,13 @@ class Backends:
             if rejected:  # the policy's status reports it
                 return f"{policy.key} is invalid: {rejected.message}"
             return replace(upstream, tls=replace(policy.tls, authorities=authorities))
-        if port.app_protocol == "kubernetes.io/wss":
-            self.faults.append(Fault("UnsupportedProtocol", f"{target} needs a BackendTLSPolicy for kubernetes.io/wss"))
+        if stray := _find_stray_policy(self.state, target):
+            self.faults.append(Fault("UnsupportedProtocol", stray))
+            return stray
+        if port.app_protocol.lower() in _TLS_PROTOCOLS:
+            self.faults.append(
+                Fault("UnsupportedProtocol", f"{target} needs a BackendTLSPolicy for {port.app_protocol}")
+            )
             return self.faults[-1].message
         return upstream
 
@@ -87,6 +93,17 @@ def services_of(policy: BackendTlsPolicy) -> list[Reference]:
 
 def _find_policy(state: State, service: str, port_name: str) -> BackendTlsPolicy | None:
     return min(state.tls_policies.get((service, port_name)), key=lambda each: each.seniority, default=None)
+
+
+def _find_stray_policy(state: State, target: Reference) -> str:
+    """Describe a policy that may be meant for a Service's port, which then gets no clear text."""
+    if aimless := state.aimless_policies.get(target.namespace):
+        return f"{min(aimless)} may apply to {target}, but its targets cannot be read"
+    names = {each.name for each in (state.services.get(target.target) or ServiceFacts()).ports}
+    for section, key in sorted(state.tls_sections.get(target.target)):
+        if section not in names:
+            return f"{key} is for the port {section} of {target}, which has no such port"
+    return ""
 
 
 def _check_policy(state: State, policy: BackendTlsPolicy) -> tuple[str, Fault | None, Fault | None]:

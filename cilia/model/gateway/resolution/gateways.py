@@ -17,6 +17,7 @@ from cilia.contracts.gateways import (
     ListenerProtocol,
 )
 from cilia.model.balancing.annotations import IPS
+from cilia.model.gateway.exposure import describe_exposure
 from cilia.model.gateway.inputs import CLASS_NAME
 from cilia.model.gateway.matching.hosts import covering_patterns
 from cilia.model.gateway.objects import (
@@ -184,6 +185,8 @@ def _draft_workload(
         is_imported=gateway.is_imported,
     )
     state.drafts.add(name, draft)
+    if annotations and (facts := state.services.get(name)):
+        problem = problem or describe_exposure(annotations, facts.public_address)
     return fault_if("Invalid", problem)
 
 

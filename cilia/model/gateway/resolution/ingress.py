@@ -25,18 +25,22 @@ from cilia.contracts.gateways import (
     ListenerProtocol,
 )
 from cilia.manifests.documents import Value
-from cilia.model.gateway.inputs import CLASS_NAME, INGRESS_CONTROLLER
+from cilia.model.balancing.annotations import IPS
+from cilia.model.gateway.exposure import describe_exposure
+from cilia.model.gateway.inputs import CLASS_NAME, INGRESS_CONTROLLER, ServiceFacts
 from cilia.model.gateway.matching.hosts import covering_patterns
-from cilia.model.gateway.objects import Backend, Ingress, IngressClass, Reference, Rule
-from cilia.model.gateway.parsing.ingress import as_shared
+from cilia.model.gateway.objects import CERTIFICATE_CLAIM, Backend, Ingress, IngressClass, Reference, Rule
+from cilia.model.gateway.parsing.ingress import ALLOWED_NAMESPACES, LOADBALANCER_CLASS, SERVICE_TYPE, as_shared
 from cilia.model.gateway.resolution.backends import Backends
 from cilia.model.gateway.resolution.conditions import Fault, condition, fault_if
 from cilia.model.gateway.resolution.references import describe_unusable
-from cilia.model.gateway.resolution.state import HostClaim, State
+from cilia.model.gateway.resolution.state import State, TlsClaim
 from cilia.model.gateway.resolution.status import check_replicas, find_addresses
+from cilia.model.gateway.resolution.tenancy import HTTP_LISTENER, claim_hosts, find_obstacle, is_pattern, wildcard_of
 from cilia.model.gateway.resolution.workloads import HIDDEN_CLIENTS, build_port, build_service, shorten
 
-HTTP_LISTENER: Final = "http"
+HOST_CONFLICT: Final = "HostConflict"
+_MAX_CONFLICTS: Final = 5
 _TO_HTTPS: Final = Filters(redirect=RequestRedirect(301, "https"))
 _ACME_PATH: Final = "/.well-known/acme-challenge/"
 """Never redirected, because the host has no certificate until the challenge has succeeded."""
@@ -52,11 +56,12 @@ def place_ingress(state: State, ingress: Ingress) -> None:
     settings = state.settings
     spec = (("type", "LoadBalancer"), ("externalTrafficPolicy", settings.traffic_policy))
     if (ingress.mode or settings.ingress_mode) == "shared":
-        ingress, source, gateway = as_shared(ingress), "", f"{settings.shared_namespace}/{settings.shared_name}"
+        ingress, source, gateway = as_shared(ingress), "", settings.shared_gateway
         shared: Pairs = (*spec, ("type", settings.shared_service_type))
         if settings.shared_service_class:
             shared += (("loadBalancerClass", settings.shared_service_class),)
         service, problem = _build_service(gateway, shared, (0, 0), settings.shared_labels, settings.shared_annotations)
+        problem = problem or _describe_unmet_demand(state, ingress)
     else:
         source, gateway = ingress.key, f"{ingress.namespace}/{shorten('cilium-ingress-' + ingress.name)}"
         own = spec + ingress.service
@@ -70,13 +75,34 @@ def place_ingress(state: State, ingress: Ingress) -> None:
         gateway, "", GatewayOptions(source, "", settings.ingress_trusted_hops, settings.ingress_expects_proxy_protocol)
     )
     state.publish(gateway, HTTP_LISTENER, GatewayListener(source, HTTP_LISTENER, 80, ListenerProtocol.HTTP))
+    if ingress.demands and (facts := state.services.get(gateway)):
+        problem = problem or describe_exposure(ingress.demands, facts.public_address)
     state.ingresses.add(ingress.key, (gateway, replace(ingress, problem=ingress.problem or problem)))
+    claim_hosts(state, gateway, ingress)
     for host, claim in claims_of(state, ingress).items():
-        state.claims.add(f"{gateway}#{host}", claim)
-        if claim.is_routed:
-            state.routed_claims.add(f"{gateway}#{host}", claim)
+        state.tls_claims.add(f"{gateway}#{host}", claim)
         if claim.secret:
             state.wanted_secrets.add(gateway, claim.secret)
+
+
+def _describe_unmet_demand(state: State, ingress: Ingress) -> str:
+    """The shared load balancer may be more public than the one that an Ingress asks for."""
+    settings = state.settings
+    offered = {
+        *settings.shared_annotations,
+        *settings.shared_labels,
+        (LOADBALANCER_CLASS, settings.shared_service_class),
+    }
+    if settings.shared_service_type != "LoadBalancer":
+        offered.add((SERVICE_TYPE, "NodePort"))
+    for key, value in (each for each in ingress.demands if each not in offered):
+        addresses = (state.services.get(settings.shared_gateway) or ServiceFacts()).addresses
+        if key != IPS or not addresses or set(addresses) != set(map(str.strip, value.split(","))):
+            return (
+                f"{key}: {value!r} may restrict access, and the shared gateway's Service lacks it; "
+                "remove it, or set ingress.cilium.io/loadbalancer-mode: dedicated"
+            )
+    return ""
 
 
 def _is_ours(state: State, ingress: Ingress) -> bool:
@@ -97,12 +123,7 @@ def _build_service(
     return build_service(gateway, {**dict(spec), "ports": ports}, (*labels, ("cilium.io/ingress", "true")), annotations)
 
 
-def wildcard_of(host: str) -> str:
-    """Return the wildcard that covers a host in an Ingress."""
-    return "*." + host.partition(".")[2]
-
-
-def claims_of(state: State, ingress: Ingress) -> dict[str, HostClaim]:
+def claims_of(state: State, ingress: Ingress) -> dict[str, TlsClaim]:
     """Return a claim for each host of ``spec.tls``, and for each rule's host that those cover."""
     routed = dict.fromkeys((each.host for each in ingress.paths), "")
     secrets = routed if ingress.is_passthrough else {}
@@ -113,21 +134,33 @@ def claims_of(state: State, ingress: Ingress) -> dict[str, HostClaim]:
         for host in routed:
             if secret := secrets.get(wildcard_of(host)) or secrets.get("", ""):
                 secrets.setdefault(host, secret)
-    return {host: HostClaim(ingress.seniority, ingress.namespace, secrets[host], host in routed) for host in secrets}
+    times = ingress.claim_times()
+
+    def since(host: str) -> int:
+        return min((times[each] for each in (host, CERTIFICATE_CLAIM + host) if each in times), default=0)
+
+    return {host: TlsClaim(since(host), ingress.seniority, ingress.namespace, secrets[host]) for host in secrets}
+
+
+def _rank_claims(state: State, key: str) -> list[TlsClaim]:
+    """Return the claims that count, the best first. A wildcard's certificate needs no rule."""
+    claims, host = state.tls_claims.values.get(key, ()), key.partition("#")[2]
+    if not claims or (tenancy := state.tenancies.one(key)) is None:
+        return sorted(claims) if is_pattern(host) else []
+    owned = [each for each in claims if each.namespace == tenancy.owner]
+    others = sorted([each for each in claims if each.namespace != tenancy.owner])
+    older = [each for each in others if is_pattern(host) and each.secret and each.since_ns < tenancy.since_ns]
+    return older or sorted(owned) or [each for each in others if tenancy.admits(each.namespace)]
 
 
 def choose_owner(state: State, key: str) -> None:
     """Write the listener of a TLS host, whose key is ``gateway#host``.
 
-    The namespace of the oldest claim owns the host, even while its secret is missing. So does a
-    namespace that has routed the host's wildcard for longer.
+    The namespace of the best claim provides the certificate, even while its secret is missing.
     """
-    if not (claims := sorted(state.claims.values.get(key, ()))):
+    if not (claims := _rank_claims(state, key)):
         return
     gateway, _, host = key.partition("#")
-    wider = min(state.routed_claims.get(f"{gateway}#{wildcard_of(host)}"), default=claims[0])
-    if wider < claims[0] and wider.namespace != claims[0].namespace:
-        return
     own = (each for each in claims if each.namespace == claims[0].namespace)
     usable = next((each for each in own if not (each.secret and describe_unusable(state, each.secret))), None)
     owner = usable or claims[0]
@@ -152,11 +185,11 @@ def resolve_ingress(state: State, found: Ingress) -> None:
     unresolved = [*backends.faults, *(Fault("InvalidCertificateRef", text) for text in secrets if text)]
     addresses, unreachable = find_addresses(state, gateway)
     conditions = (
-        condition("Accepted", fault_if("UnsupportedValue", problem)),
+        condition("Accepted", routes.find_conflict() or fault_if("UnsupportedValue", problem)),
         condition("ResolvedRefs", next(iter(unresolved), None)),
         condition("Programmed", fault_if("Invalid", problem) or unreachable or check_replicas(state, gateway)),
     )
-    warnings = (*ingress.warnings, *routes.describe_unused_tls())
+    warnings = (*ingress.warnings, *routes.describe_unused_tls(), *routes.describe_default_backend())
     status = GatewayObjectStatus(
         ingress.generation, conditions, addresses=addresses, gateways=(gateway,), warnings=warnings
     )
@@ -168,7 +201,7 @@ class _Routes:
     state: State
     gateway: str
     ingress: Ingress
-    claims: dict[str, HostClaim]
+    claims: dict[str, TlsClaim]
     backends: Backends
     names: list[str] = field(default_factory=list)
 
@@ -177,9 +210,25 @@ class _Routes:
         for index, path in enumerate(self.ingress.paths):
             hosts.setdefault(path.host, []).append(self._build_rule(index, path.match, path.backend))
         for host, rules in hosts.items():
-            self._publish_host(host, tuple(rules), is_fallback=False)
+            if not self._find_obstacle(host):
+                self._publish_host(host, tuple(rules), is_fallback=False)
         if backend := self.ingress.default_backend:
-            self._publish_host("", (self._build_rule(len(self.ingress.paths), Match(), backend),), is_fallback=True)
+            rule = self._build_rule(len(self.ingress.paths), Match(), backend)
+            for host in self._list_own_hosts() if self._find_obstacle("") else [""]:
+                self._publish_host(host, (rule,), is_fallback=True)
+
+    def find_conflict(self) -> Fault | None:
+        """Return why some rules are not served, or a default backend that has no other host."""
+        hosts = dict.fromkeys(each.host for each in self.ingress.paths)
+        if self.ingress.default_backend and not self._list_own_hosts():
+            hosts[""] = None
+        texts = [*filter(None, map(self._find_obstacle, hosts))][:_MAX_CONFLICTS]
+        advice = f"the owner can allow {self.ingress.namespace} with the annotation {ALLOWED_NAMESPACES}"
+        return Fault(HOST_CONFLICT, "; ".join((*texts, advice))) if texts else None
+
+    def describe_default_backend(self) -> Iterator[str]:
+        if self.ingress.default_backend and (obstacle := self._find_obstacle("")) and self._list_own_hosts():
+            yield f"spec.defaultBackend serves only the hosts of this Ingress: {obstacle}"
 
     def describe_unused_tls(self) -> Iterator[str]:
         for host, claim in self.claims.items():
@@ -197,18 +246,27 @@ class _Routes:
         row = RouteRule(index, matches, timeout_ms=ingress.timeout_ms, problem=ingress.problem)
         return row if ingress.problem else self.backends.resolve(Rule(row, (Backend(backend),)))
 
-    def _find_owner(self, host: str) -> HostClaim | None:
+    def _find_obstacle(self, host: str) -> str:
+        return find_obstacle(self.state, self.gateway, host, self.ingress.namespace)
+
+    def _list_own_hosts(self) -> list[str]:
+        named = (each for each in self.ingress.hosts if each and not each.startswith(CERTIFICATE_CLAIM))
+        return [each for each in named if not self._find_obstacle(each)]
+
+    def _find_owner(self, host: str) -> TlsClaim | None:
         return self.state.owners.one(f"{self.gateway}#{host}")
 
     def _publish_host(self, host: str, rules: tuple[RouteRule, ...], *, is_fallback: bool) -> None:
         def publish(suffix: str, listeners: list[str], hosts: list[str], rules: tuple[RouteRule, ...]) -> None:
             attachments = tuple(RouteAttachment(each, tuple(filter(None, hosts))) for each in listeners)
             row = GatewayRoute(ingress.key, attachments, rules, ingress.created_seconds, True, is_fallback)
-            self.names.append(f"{ingress.key}#{'defaultBackend' if is_fallback else host}{suffix}")
+            self.names.append(f"{ingress.key}#{name}{suffix}")
             self.state.publish(self.gateway, self.names[-1], row)
 
-        ingress = self.ingress
-        secured = [each for each in self.claims if host in ("", each, wildcard_of(each))]
+        ingress, name = self.ingress, f"defaultBackend#{host}".rstrip("#") if is_fallback else host
+        secured = [
+            each for each in self.claims if host in ("", each, wildcard_of(each)) and not self._find_obstacle(each)
+        ]
         nearest = next((each for each in (host, *covering_patterns(host)) if self._find_owner(each)), "")
         owners = {each: self._find_owner(each) for each in sorted({nearest, *secured})}
         listeners = [

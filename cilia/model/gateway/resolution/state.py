@@ -29,10 +29,12 @@ class Stage(IntEnum):
     REPORTS = 0
     INDEXES = 1
     GATEWAYS = 2
-    HOSTS = 3
-    ROUTES = 4
-    STATUS = 5
-    WORKLOADS = 6
+    TENANCIES = 3
+    HOSTS = 4
+    FENCES = 5
+    ROUTES = 6
+    STATUS = 7
+    WORKLOADS = 8
 
 
 class Slot(NamedTuple):
@@ -77,13 +79,33 @@ class Checked(NamedTuple):
 
 
 class HostClaim(NamedTuple):
+    """An Ingress's wish for a host. The lowest one wins."""
+
+    since_ns: int
+    seniority: tuple[int, str]
+    namespace: str
+    allowed: tuple[str, ...]
+
+
+class Tenancy(NamedTuple):
+    """The namespace that owns a host, and all that may use it."""
+
+    owner: str
+    since_ns: int
+    namespaces: frozenset[str]
+
+    def admits(self, namespace: str) -> bool:
+        """Return True if a namespace may add rules to the host."""
+        return namespace in self.namespaces or "*" in self.namespaces
+
+
+class TlsClaim(NamedTuple):
     """An Ingress's wish for a TLS host. Without a secret, connections pass through."""
 
+    since_ns: int
     seniority: tuple[int, str]
     namespace: str
     secret: str
-    is_routed: bool
-    """The Ingress has a rule for exactly this host name."""
 
 
 class State:
@@ -110,16 +132,21 @@ class State:
         """By the key of their Gateway."""
         self.tls_policies = Index[tuple[str, str], BackendTlsPolicy](graph)
         """By Service and port name."""
+        self.tls_sections = Index[str, tuple[str, str]](graph)
+        """For each Service, the port names that policies give, each with the policy's key."""
+        self.aimless_policies = Index[str, str](graph)
+        """By namespace, the keys of the BackendTLSPolicies whose targets cannot be read."""
         self.default_ingress_classes = Index[None, str](graph)
 
         self.parents = Index[str, Parent](graph)
         self.checked = Index[str, Checked](graph)
         self.ingresses = Index[str, tuple[str, Ingress]](graph)
         """Cilia's Ingresses with their gateways."""
-        self.claims = Index[str, HostClaim](graph, partial(graph.schedule, Stage.HOSTS))
-        """By ``gateway#host``, like the next two."""
-        self.routed_claims = Index[str, HostClaim](graph)
-        self.owners = Index[str, HostClaim](graph)
+        self.host_claims = Index[str, HostClaim](graph, partial(graph.schedule, Stage.TENANCIES))
+        """By ``gateway#host``, like the next three."""
+        self.tenancies = Index[str, Tenancy](graph, partial(graph.schedule, Stage.FENCES))
+        self.tls_claims = Index[str, TlsClaim](graph, partial(graph.schedule, Stage.HOSTS))
+        self.owners = Index[str, TlsClaim](graph)
         self.drafts = Index[str, GatewayWorkload](graph, partial(graph.schedule, Stage.WORKLOADS))
         """Workloads without their secrets."""
         self.wanted_secrets = Index[str, str](graph)

@@ -52,6 +52,10 @@ def list_inputs():
             for name in ("i", "other/i")
             for host in ("a.test", "*.test", "")
         ),
+        *(ingress(name, "*.test", annotations={"ingress.cilia.io/allowed-namespaces": "other"}) for name in "ij"),
+        ingress("other/j", "b.test", more="defaultBackend: {service: {name: app, port: {number: 80}}}"),
+        ingress("third/i", "*.test", annotations={"ingress.cilium.io/tls-passthrough": "enabled"}),
+        tls_policy("q", target="sectionName: other"),
         ingress(annotations={"ingress.cilium.io/loadbalancer-mode": "dedicated"}),
     ]
     facts = ServiceFacts((PortFacts(80, "main"),), ("192.0.2.1",))

@@ -2,6 +2,7 @@
 
 import pytest
 
+from cilia.model.balancing.annotations import ALGORITHM
 from cilia.model.gateway.inputs import GatewaySettings
 from tests.unit.model.gateway.world import SHARED, World, ingress, make
 
@@ -68,11 +69,11 @@ def test_service_of_a_dedicated_ingress_prefers_dual_stack():
 
 
 def test_service_annotations_apply_to_a_dedicated_gateway_and_are_warnings_on_the_shared_one():
-    found = ingress(annotations={"ingress.cilium.io/secure-node-port": "30443", "lbipam.cilium.io/ips": "192.0.2.1"})
+    found = ingress(annotations={"ingress.cilium.io/secure-node-port": "30443", ALGORITHM: "maglev"})
     own, world = World(found).manifest("default/cilium-ingress-i"), World(found, settings=SHARING)
     assert own["spec"]["ports"][1]["nodePort"] == 30443
-    assert own["metadata"]["annotations"]["lbipam.cilium.io/ips"] == "192.0.2.1"
-    assert (len(world.statuses[KEY].warnings), "192.0.2.1" in world.workloads[SHARED].service) == (2, False)
+    assert own["metadata"]["annotations"][ALGORITHM] == "maglev"
+    assert (len(world.statuses[KEY].warnings), "maglev" in world.workloads[SHARED].service) == (2, False)
 
 
 @pytest.mark.parametrize(
@@ -101,6 +102,7 @@ def test_newer_tenant_cannot_replace_a_certificate_even_while_it_is_missing(host
     )
     world = World(newer, ingress("other/i", host, more=TLS), settings=SHARING)
     assert (world.decide(port=443).listener.certificates, world.ask(port=443)) == (("other/cert",), "other/app")
+    assert (world.ask("/b", port=443), world.problems(KEY)) == ("other/app", {"HostConflict"})
     assert "those of Ingress/other/i apply" in world.statuses[KEY].warnings[0]
     world.set_secret("other/cert", None)
     assert world.ask(port=443) == "closed"

@@ -247,3 +247,18 @@ def test_solver_route_of_cert_manager_is_served_while_the_certificate_is_missing
     world.set_secret("default/cert", None)
     assert (world.ask(path), world.ask()) == ("default/app", 302)
     assert world.manifest()["metadata"]["annotations"][for_dns] == "a.test"
+
+
+@pytest.mark.parametrize(
+    "found",
+    [
+        service(more="appProtocol: HTTPS"),
+        tls_policy("q", target="sectionName: mian"),
+        tls_policy("q", target="port: x"),
+    ],
+)
+def test_backend_that_may_need_tls_gets_no_clear_text(found):
+    world = World(gateway(), route(), authority(), found)
+    assert (world.ask(), world.problems()) == (500, {"UnsupportedProtocol"})
+    world.add(tls_policy("p"))
+    assert world.decide().rule.backends[0].upstream.tls.server_name == "p"
