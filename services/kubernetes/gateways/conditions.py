@@ -10,10 +10,12 @@ from msgspec.structs import replace
 from cilia.contracts.announcements import Condition
 from cilia.contracts.gateways import CONTROLLER_NAME, GatewayObjectStatus, ParentStatus
 from cilia.model.gateway.features import SUPPORTED_FEATURES
+from cilia.model.gateway.resolution.ingress import HOST_CONFLICT
 from services.kubernetes.gateways.manifests import Failure
 from services.kubernetes.gateways.merging import Json
 from services.kubernetes.gateways.ownership import GROUP, Reference
 from services.kubernetes.imports.conditions import MAX_MESSAGE_LENGTH
+from services.kubernetes.imports.gateways import HOST_ERROR
 
 PROGRAMMED: Final = "Programmed"
 MAX_ADDRESSES: Final = 16
@@ -30,7 +32,10 @@ def desired_status(kind: str, row: GatewayObjectStatus, current: Json, now: str)
     """Return the status fields that Cilia writes. They keep the entries of other controllers."""
     builder = _Builder(row, current, now)
     if kind == "Ingress":
-        return {"loadBalancer": {"ingress": [{"ip": each} for each in row.addresses]} if row.addresses else None}
+        has_conflict = any(each.reason == HOST_CONFLICT for each in row.conditions)
+        ports = {"ports": [{"port": each, "protocol": "TCP", "error": HOST_ERROR} for each in (80, 443)]}
+        addresses = [{"ip": each, **(ports if has_conflict else {})} for each in row.addresses]
+        return {"loadBalancer": {"ingress": addresses} if addresses else None}
     if kind == "BackendTLSPolicy":
         return builder.entries("ancestors", "ancestorRef")
     if has_entries(kind):

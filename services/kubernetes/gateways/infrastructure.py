@@ -12,6 +12,7 @@ from cilia.contracts.gateways import GatewayObjectStatus, GatewayWorkload
 from cilia.contracts.kinds import kind_of
 from cilia.contracts.names import is_subdomain
 from cilia.model.balancing.backends import SERVICE_NAME
+from cilia.model.gateway.exposure import chooses_balancer
 from services.kubernetes.api.client import Request
 from services.kubernetes.api.errors import Conflict, NotFound, Rejected
 from services.kubernetes.api.objects import Metadata, Object
@@ -110,6 +111,10 @@ class Infrastructure:
         failures = [await _attempt(SERVICES, self._apply_service(gateway, actual, service))]
         if failures[0] and not actual and not self._deployments.of(gateway):
             return failures[0]  # a namespace's quota of Services thus also limits its gateways' pods
+        if failures[0] and actual and (field := find_missing_restriction(actual, service)):
+            await self._slices.prune(gateway)
+            closed = f"it gets no traffic without {field}; to get a new load balancer, delete the Service {gateway}"
+            return Failure(f"{failures[0].message}; {closed}", affects_traffic=True)
         for kind, wanted in (
             (self._slices, [*manifests.build_slices(gateway, workload, self._pods.of(gateway), home)]),
             (self._deployments, [manifests.build_deployment(gateway, workload, config)]),
@@ -162,6 +167,18 @@ async def _attempt(resource: Resource, writing: Awaitable[None]) -> Failure | No
         message = f"failed to write the {resource.kind}: {error.status.message}"
         return Failure(message, affects_traffic=resource in (SERVICES, ENDPOINT_SLICES))
     return None
+
+
+def find_missing_restriction(actual: Json, desired: Json) -> str:
+    """Return a field that decides who can reach a Service, and that lacks its desired value."""
+    for field in ("type", "loadBalancerClass", "loadBalancerSourceRanges"):
+        if desired["spec"].get(field) and desired["spec"][field] != actual["spec"].get(field):
+            return f"spec.{field}"
+    for field in ("annotations", "labels"):
+        for key, value in desired["metadata"][field].items():
+            if chooses_balancer(key, value) and actual["metadata"].get(field, {}).get(key) != value:
+                return str(key)
+    return ""
 
 
 def _read_source(gateway: str, body: Json) -> str:

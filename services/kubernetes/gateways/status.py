@@ -20,6 +20,7 @@ from services.kubernetes.gateways.conditions import desired_status, has_entries,
 from services.kubernetes.gateways.manifests import Failure
 from services.kubernetes.gateways.merging import Json
 from services.kubernetes.gateways.ownership import is_ours, own_parents
+from services.kubernetes.imports.gateways import TLS_POLICY
 from services.kubernetes.imports.objects import ImportedObject
 from services.kubernetes.imports.subsystem import Imports
 from services.kubernetes.workqueue import WorkQueue
@@ -83,7 +84,10 @@ class GatewayStatusWriter:
         kind, row, get = kind_of(key), self._rows.get(key), self._sources.get
         refusal = self._imports.refusal_of(key)
         if refusal and (row or is_ours(get, key)):
-            message = f"{refusal}; the last accepted version is still in use" if row else refusal
+            effect = (
+                "its Services get no requests" if kind == TLS_POLICY else "the last accepted version is still in use"
+            )
+            message = f"{refusal}; {effect}" if row else refusal
             self._warn(key, found, progress, {"Refused": message})
             reason = "UnsupportedValue" if kind.endswith("Route") else "Invalid"
             return rejected_row(kind, row or _NO_ROW, own_parents(get, key), reason, message)

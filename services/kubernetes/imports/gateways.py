@@ -12,19 +12,24 @@ from msgspec import Raw
 from msgspec.structs import replace
 
 from cilia.contracts.kinds import KINDS, Kind
-from cilia.manifests.objects import write_json
+from cilia.manifests.objects import MAX_CHARACTERS, write_json
+from cilia.manifests.shared_kinds import find_value
 from services.kubernetes.api.client import Client
 from services.kubernetes.api.objects import Metadata, Part
 from services.kubernetes.api.optional import OptionalReflector
 from services.kubernetes.api.reflector import Reflector
 from services.kubernetes.api.resources import CONFIG_MAPS, NAMESPACES, Resource
 from services.kubernetes.config import GatewaysConfig
-from services.kubernetes.imports.objects import FullMetadata, ImportedObject, write_document
+from services.kubernetes.imports.objects import FullMetadata, ImportedObject, Rank, write_document
 from services.kubernetes.watches import Watches
 
 GATEWAY_KINDS: Final = {name: kind for name, kind in KINDS.items() if kind.feature}
-KEPT_IF_INVALID: Final = ("GatewayClass", "IngressClass", "CiliumGatewayClassConfig", "Gateway", "BackendTLSPolicy")
-"""Kinds whose last valid version stays, because other objects would stop working or lose TLS."""
+TLS_POLICY: Final = "BackendTLSPolicy"
+ROUTE_KINDS: Final = tuple(name for name in GATEWAY_KINDS if name.endswith("Route"))
+HOST_ERROR: Final = "cilia.io/HostConflict"
+"""The error of the ports in the status of an Ingress that lacks one of its hosts."""
+KEPT_IF_INVALID: Final = ("GatewayClass", "IngressClass", "CiliumGatewayClassConfig", "Gateway", TLS_POLICY)
+"""Kinds that a refusal does not remove, because other objects would stop working or lose TLS."""
 TRUST_KINDS: Final = ("BackendTLSPolicy", "ConfigMap", "ReferenceGrant")
 """Kinds whose refusal ``cilia status`` reports, because no status of their own may show it."""
 _LAST_APPLIED: Final = "kubectl.kubernetes.io/last-applied-configuration"
@@ -84,9 +89,22 @@ def read_object(kind: Kind, text: Raw | bytes | str) -> ImportedObject:
         "metadata": {name: value for name, value in metadata.items() if value},
         "spec": found.spec or {},
     }
-    return ImportedObject(
-        about.without_labels, write_json(document), status_json=msgspec.json.encode(found.status or {})
-    )
+    status, rank, created = msgspec.json.encode(found.status or {}), Rank.USUAL, ""
+    if kind.name == "Ingress":
+        is_served = b'"ingress"' in status and HOST_ERROR.encode() not in status
+        rank, created = Rank.USUAL if is_served else Rank.CONTENDER, about.creation_timestamp or ""
+    elif kind.name == TLS_POLICY:
+        rank = Rank.TRUST
+    return ImportedObject(about.without_labels, write_json(document), rank=rank, status_json=status, created=created)
+
+
+def without_validation(document: str) -> str:
+    """Return an invalid BackendTLSPolicy for the same Services, which then get no requests."""
+    body = json.loads(document)
+    metadata = {key: value for key, value in body["metadata"].items() if key not in ("labels", "annotations")}
+    targets = find_value(body, "spec", "targetRefs")
+    spec = {"targetRefs": targets} if len(write_json(targets)) < MAX_CHARACTERS // 2 else {}
+    return write_json(body | {"metadata": metadata, "spec": spec})
 
 
 def _read_namespace(text: Raw) -> ImportedObject:

@@ -1,8 +1,9 @@
 """Syncs Kubernetes objects to the policy or loadbalancer component.
 
 Differences are sent in batches. A rejected object does not block the others. A rejected policy is
-replaced by a stricter version, an invalid route is removed, and other objects keep their stored
-version. An object is retried unless it is invalid itself.
+replaced by a stricter version, a rejected BackendTLSPolicy closes its Services, an invalid route is
+removed, and other objects keep their stored version. An object is retried unless it is invalid
+itself.
 """
 
 import asyncio
@@ -28,7 +29,13 @@ from cilia.runtime.concurrency.time_slice import TimeSlice
 from cilia.runtime.diagnostics.metrics import counter
 from cilia.runtime.errors import NoResponders, Refused, Unavailable
 from services.kubernetes.imports.batch_queue import BatchQueue
-from services.kubernetes.imports.gateways import GATEWAY_KINDS, KEPT_IF_INVALID
+from services.kubernetes.imports.gateways import (
+    GATEWAY_KINDS,
+    KEPT_IF_INVALID,
+    ROUTE_KINDS,
+    TLS_POLICY,
+    without_validation,
+)
 from services.kubernetes.imports.inventory import Inventory
 from services.kubernetes.imports.objects import Rank
 from services.kubernetes.imports.owners import POLICY, Client, LeaderTermEnded
@@ -46,6 +53,9 @@ RELEASE_CHECK_SECONDS: Final = 5.0
 """How long new kinds are not sent again while a process is too old for them. Each attempt takes
 seconds, during which no other object is imported.
 """
+_SENT_APART: Final = {Rank.TRUST, Rank.CONTENDER}
+"""Ranks that share no request with another, because their order matters even after a rejection."""
+_DELETIONS: Final = {ServiceSpec.kind: Rank.RELEASE, TLS_POLICY: Rank.END_OF_TRUST}
 _LABEL: Final = "cilia.io/rejected-policy"
 _NO_NODE: Final = {"matchExpressions": [{"key": _LABEL, "operator": each} for each in ("Exists", "DoesNotExist")]}
 
@@ -62,6 +72,7 @@ class ObjectChange(NamedTuple):
     key: str
     document: str = ""
     text: str = ""
+    created: str = ""
 
 
 class Refusal(NamedTuple):
@@ -110,6 +121,8 @@ class Importer:
         self._rounds = BatchQueue(client.max_objects)
         self._suspects: set[str] = set()
         """Keys in requests that got no response. Each is resent alone, as it may be the cause."""
+        self._awaited: set[str] = set()
+        """The BackendTLSPolicies that were neither stored nor rejected when a round began."""
         self._too_new: tuple[Problem, float] | None = None
         """The last refusal of a new kind, and the time until which it stands."""
         self._clock = asyncio.get_running_loop().time
@@ -166,11 +179,19 @@ class Importer:
 
     async def _plan(self, keys: Sequence[str]) -> list[ObjectChange]:
         steps, time_slice = [], TimeSlice()
+        self._awaited = set(filter(self._is_awaited, self._awaited.union(keys)))
+        holds_routes = not self._awaited.issubset(keys)
         for key in keys:
-            if step := self._plan_change(key):
+            if holds_routes and kind_of(key) in ROUTE_KINDS and self._sources.get(key):
+                self._rounds.retry(key)
+            elif step := self._plan_change(key):
                 steps.append(step)
             await time_slice.maybe_yield()
-        return sorted(steps, key=lambda step: step.rank)
+        return sorted(steps, key=lambda step: (step.rank, step.created))
+
+    def _is_awaited(self, key: str) -> bool:
+        found = self._sources.get(key) if kind_of(key) == TLS_POLICY else None
+        return found is not None and key not in self.refusals and not self._inventory.has(key, found.document)
 
     def _plan_change(self, key: str) -> ObjectChange | None:
         found, refusal = self._sources.get(key), self.refusals.get(key)
@@ -185,8 +206,8 @@ class Importer:
         if is_done:
             return None
         if found and document:
-            return ObjectChange(found.rank, key, document, request_text(found))
-        return ObjectChange(Rank.RELEASE if kind_of(key) == ServiceSpec.kind else Rank.REMOVAL, key)
+            return ObjectChange(found.rank, key, document, request_text(found), found.created)
+        return ObjectChange(_DELETIONS.get(kind_of(key), Rank.REMOVAL), key)
 
     def _split_batches(self, steps: Sequence[ObjectChange]) -> Iterator[list[ObjectChange]]:
         """Split the steps, in order, into batches that each fit into one request."""
@@ -194,8 +215,12 @@ class Importer:
         for step in steps:
             characters += len(step.text)
             is_full = len(batch) == self._client.max_objects or characters > self._client.max_characters
+            is_apart = batch and step.rank is not batch[-1].rank and {step.rank, batch[-1].rank} & _SENT_APART
             if batch and (
-                is_full or bool(step.text) != bool(batch[0].text) or {step.key, batch[0].key} & self._suspects
+                is_full
+                or is_apart
+                or bool(step.text) != bool(batch[0].text)
+                or {step.key, batch[0].key} & self._suspects
             ):
                 yield batch
                 batch, characters = [], len(step.text)
@@ -303,6 +328,12 @@ class Importer:
             return True
         return not await self._request([ObjectChange(step.rank, step.key, document, document)])
 
+    async def _close_backends(self, step: ObjectChange) -> bool:
+        """Replace a BackendTLSPolicy with a stand-in. Return False if that fails."""
+        document = without_validation(step.document)
+        change = ObjectChange(step.rank, step.key, document, document)
+        return self._inventory.has(step.key, document) or not await self._request([change])
+
     async def _record_rejection(self, step: ObjectChange, problem: Problem, *, is_final: bool) -> None:
         """Record a rejection. A policy is reduced first, because a rejection counts as imported."""
         key, document, may_improve = step.key, "", False
@@ -314,6 +345,8 @@ class Importer:
             document, may_improve = await store_reduced(self._client, self._inventory, key, source)
         if step.text and kind_of(key) == EgressPolicySpec.kind:
             may_improve = not await self._block_egress(step)
+        if step.text and kind_of(key) == TLS_POLICY and not awaits_upgrade(problem):
+            may_improve = not await self._close_backends(step)
         is_of_gateway = kind_of(key) in GATEWAY_KINDS
         if is_of_gateway and is_final and kind_of(key) not in KEPT_IF_INVALID and key in self._inventory.stored:
             may_improve = bool(await self._request([ObjectChange(Rank.REMOVAL, key)]))

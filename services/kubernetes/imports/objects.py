@@ -30,14 +30,20 @@ class Rank(IntEnum):
     """The deletion of a Service. It is first, because another Service may already have its
     address.
     """
+    TRUST = auto()
+    """A BackendTLSPolicy. Without it, a route would send its requests in clear text."""
     POOL = auto()
     SLICE = auto()
     HOLDER = auto()
     """A LoadBalancer with an address in its status, which it must claim before another gets it."""
     BALANCER = auto()
     USUAL = auto()
+    CONTENDER = auto()
+    """An Ingress that may lack one of its hosts. It must not claim that host before the owner."""
     REMOVAL = auto()
-    """Any other deletion. It is last, so that an object's replacement is stored first."""
+    """Any other deletion. It is late, so that an object's replacement is stored first."""
+    END_OF_TRUST = auto()
+    """The deletion of a BackendTLSPolicy, which follows that of its routes."""
 
 
 class Condition(Part, frozen=True):
@@ -103,6 +109,8 @@ class ImportedObject(Struct, frozen=True, gc=False):
     """The whole status of a Gateway API object or an Ingress."""
     is_on_nodes: bool = False
     """The Service gets the addresses of nodes."""
+    created: str = ""
+    """The creation time of an Ingress, which orders those of one rank."""
 
 
 class _GenericObject(Part, frozen=True):

@@ -8,7 +8,7 @@ from collections.abc import Callable, Collection, Mapping
 from contextlib import ExitStack
 from functools import partial
 from itertools import chain
-from typing import TypeGuard
+from typing import Final, TypeGuard
 
 from msgspec import Raw
 
@@ -19,11 +19,14 @@ from cilia.runtime.concurrency.time_slice import TimeSlice
 from services.kubernetes.api import resources
 from services.kubernetes.api.optional import OptionalReflector
 from services.kubernetes.config import GatewaysConfig
-from services.kubernetes.imports.gateways import watch_gateway_kinds
+from services.kubernetes.imports.gateways import ROUTE_KINDS, TLS_POLICY, watch_gateway_kinds
 from services.kubernetes.imports.objects import ImportedObject, Rank, read_generic_object
 from services.kubernetes.imports.services import read_service
 from services.kubernetes.imports.slices import read_slice
 from services.kubernetes.watches import Watches
+
+_DEPENDANTS: Final = {PoolSpec.kind: (resources.SERVICES.kind,), TLS_POLICY: ROUTE_KINDS}
+"""The kinds whose objects wait for the list of another kind."""
 
 
 def _name_of(key: str) -> str:
@@ -107,11 +110,13 @@ class Sources:
         """Return True if it is safe to import or delete an object.
 
         Its kind must be completely listed, and so must the pools if it needs a LoadBalancer
-        address. The objects of a disabled kind are deleted.
+        address, and the BackendTLSPolicies for a route. The objects of a disabled kind are deleted.
         """
         found, kinds = self.get(key), [kind_of(key)]
         if found and found.rank in (Rank.HOLDER, Rank.BALANCER):
             kinds.append(PoolSpec.kind)
+        elif found and kinds[0] in ROUTE_KINDS:
+            kinds.append(TLS_POLICY)
         return self._listed.issuperset(kinds) or kinds[0] not in self.reflectors
 
     async def is_unwanted(self, key: str) -> bool:
@@ -141,7 +146,7 @@ class Sources:
 
         async def await_list(kind: str) -> None:
             await self.reflectors[kind].complete.wait()
-            kinds = (kind, resources.SERVICES.kind) if kind == PoolSpec.kind else (kind,)
+            kinds = (kind, *_DEPENDANTS.get(kind, ()))
             async with self.turn:
                 self._listed.add(kind)
                 listed = (_key_of(each, name) for each in kinds for name in self.reflectors[each].objects)

@@ -7,7 +7,8 @@ from unittest.mock import AsyncMock
 
 import pytest
 
-from cilia.contracts.gateways import CONTROLLER_NAME
+from cilia.client.session import Session
+from cilia.contracts.gateways import CONTROLLER_NAME, GATEWAYS
 from cilia.manifests.objects import MAX_CHARACTERS
 from cilia.store.replica import editions
 from laboratory.kubernetes.fake_api.objects import namespace
@@ -16,7 +17,7 @@ from laboratory.wait import wait_until, wait_while
 from services.kubernetes.gateways import infrastructure, status
 from services.kubernetes.imports import importer
 from services.kubernetes.imports.services import HEADLESS
-from tests.unit.kubernetes.imports.manifests import endpoint, endpoint_slice, manifest, marked, service
+from tests.unit.kubernetes.imports.manifests import endpoint, endpoint_slice, manifest, marked, pool, service
 
 SERVICE = "shop/cilium-gateway-web"
 FOREIGN = {"parentRef": {"name": "other"}, "controllerName": "example.com/other", "conditions": []}
@@ -189,3 +190,77 @@ async def test_shared_service_outlives_its_last_ingress_without_pods(rig):
         rig.api.delete("Ingress", "shop/web")
         await wait_while(lambda: rig.api.all("Deployment"))
         assert rig.api.get("Service", "kube-system/cilium-ingress")
+
+
+def tls_policy():
+    validation = {"hostname": "web", "wellKnownCACertificates": "System"}
+    return build(
+        "BackendTLSPolicy", targetRefs=[{"group": "", "kind": "Service", "name": "web"}], validation=validation
+    )
+
+
+async def record_of(rig, key):
+    return await wait_until(lambda: rig.stage.kvstore.get(rig.keys.stored_object("loadbalancer", key)))
+
+
+async def test_route_is_imported_after_the_backend_tls_policies_even_if_their_list_is_late(rig):
+    rig.api.apply(gateway(), route(), tls_policy())
+    rig.api.refuse("list", "backendtlspolicies", 500, times=3)
+    async with enabled(rig):
+        await record_of(rig, "HTTPRoute/shop/web")
+        assert await stored(rig, "BackendTLSPolicy/shop/web")
+
+
+async def test_refused_backend_tls_policy_closes_its_service_until_it_is_corrected(rig):
+    async def backend():
+        rows = await Session(rig.stage.bus, "test").read(GATEWAYS)
+        return next((each.value.rules[0].backends[0] for key, each in rows.items() if "Route" in key.name), None)
+
+    async def is_secured():
+        return (found := await backend()).upstream and found.upstream.tls
+
+    rig.api.apply(gateway(), route(), marked(tls_policy(), annotations=HUGE))
+    async with enabled(rig):
+        assert (await wait_until(backend)).upstream is None
+        assert "its Services get no requests" in await rig.wait_event("web", "Refused")
+        rig.api.apply(tls_policy())
+        await wait_until(is_secured)
+
+
+def shared_ingress(name, host):
+    found = marked(ingress(), annotations={"ingress.cilium.io/loadbalancer-mode": "shared"})
+    backend = {"service": {"name": "web", "port": {"number": 80}}}
+    found["metadata"]["namespace"] = name
+    rules = [{"host": host, "http": {"paths": [{"path": "/", "pathType": "Prefix", "backend": backend}]}}]
+    return found | {"spec": {"ingressClassName": "cilium", "rules": rules}}
+
+
+async def test_edited_older_ingress_gets_no_host_even_after_the_ingresses_are_imported_again(rig):
+    def status_of(name):
+        return json.dumps(rig.api.get("Ingress", f"{name}/web").get("status"))
+
+    async def claimed_at(name):
+        return dict(json.loads((await record_of(rig, f"Ingress/{name}/web")).value)[12])["shop.test"]
+
+    rig.api.apply(
+        namespace("kube-system"), pool(), shared_ingress("edge", "edge.test"), shared_ingress("shop", "shop.test")
+    )
+    async with enabled(rig):
+        await wait_until(lambda: "ingress" in status_of("shop"))
+        rig.api.apply(shared_ingress("edge", "shop.test"))
+        await wait_until(lambda: "cilia.io/HostConflict" in status_of("edge"))
+        assert "HostConflict" not in status_of("shop")
+    async with rig.watcher():
+        for name in ("edge", "shop"):
+            await wait_removed(rig, f"Ingress/{name}/web")
+    async with enabled(rig):
+        assert await claimed_at("shop") < await claimed_at("edge")
+
+
+async def test_gateway_gets_no_traffic_while_its_service_cannot_be_made_internal(rig):
+    rig.api.apply(gateway())
+    async with enabled(rig):
+        await wait_until(lambda: rig.api.all("PodDisruptionBudget"))
+        rig.api.refuse("update", "services", 422, times=1000)
+        rig.api.apply(gateway(infrastructure={"annotations": {"networking.gke.io/load-balancer-type": "Internal"}}))
+        assert "no traffic without networking.gke.io" in await rig.wait_event("web", "NoResources")
