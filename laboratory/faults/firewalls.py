@@ -5,6 +5,8 @@ nftables table, so several can be loaded together.
 """
 
 import subprocess
+from collections.abc import Iterator
+from contextlib import contextmanager
 from typing import Final
 
 from cilia.cli.localcluster.layout import netns_path
@@ -58,3 +60,13 @@ def set_firewall(namespace: str, rules: str) -> None:
     """
     with inside(netns_path(namespace)):
         subprocess.run(["nft", "-f", "-"], input=f"flush ruleset\n{rules}", text=True, check=True)
+
+
+@contextmanager
+def forwarding(namespace: str) -> Iterator[None]:
+    """Open a test node's forward chain for the block, so that other machines can call its pods."""
+    set_firewall(namespace, KUBE_PROXY)
+    try:
+        yield
+    finally:
+        set_firewall(namespace, USUAL)

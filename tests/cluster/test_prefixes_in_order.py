@@ -15,6 +15,7 @@ from cilia.cli.localcluster.machine import Machine
 from cilia.cli.localcluster.namespaces import ip
 from cilia.cli.localcluster.pod import Pod
 from cilia.cli.localcluster.traffic import steady_udp
+from laboratory.faults.firewalls import forwarding
 from laboratory.policies import Policies
 from laboratory.pool import ClusterPool, Configuration
 from laboratory.traffic.attempts import reaches_tcp
@@ -152,6 +153,13 @@ async def test_denied_ip_never_passes_during_policy_churn_and_restarts(
         assert (first.lost, second.lost) == (0, 0)
 
 
+@pytest.fixture
+def open_forward_chains(cluster: LocalCluster) -> Iterator[None]:
+    with forwarding(cluster.host("node1").network), forwarding(cluster.host("node2").network):
+        yield
+
+
+@pytest.mark.usefixtures("open_forward_chains")
 async def test_ingress_cidr_rule_filters_external_clients(cluster: LocalCluster, policies: Policies) -> None:
     clients, outside = client_pods(cluster), cluster.external_host()
     for client, node in zip(clients, ("node1", "node2"), strict=True):

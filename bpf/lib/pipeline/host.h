@@ -121,9 +121,8 @@ static __always_inline int tunnel_from_host(struct __sk_buff *ctx, const struct 
 }
 
 /* At an uplink, send a packet from this node's gateway to another node through the tunnel; returns
- * a verdict, or 0 for other packets. Nodes call remote gateways from their
- * own address, and their rp_filter expects the reply in the tunnel. Under encryption, the reply
- * must not leave in clear. */
+ * a verdict, or 0 for other packets. Nodes call remote gateways from their own address, and their
+ * rp_filter expects the reply in the tunnel. Under encryption, it must not leave in clear. */
 __noinline int tunnel_from_gateway(struct __sk_buff *ctx, const struct packet *packet)
 {
 	__be32 node;

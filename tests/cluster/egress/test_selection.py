@@ -10,6 +10,7 @@ from laboratory.balancing.manifests import endpoint_slices
 from laboratory.balancing.second_link import second_link
 from laboratory.egress.eager_pod import EagerPod
 from laboratory.egress.manifests import EGRESS_IPS, OTHER_IPS, egress_policy, floating_policy, on_nodes
+from laboratory.faults.firewalls import forwarding
 from laboratory.wait import block_until
 from services.agent.core.balancer.frontends import Kind
 from tests.cluster.egress.scene import source_of, targets
@@ -81,6 +82,7 @@ def test_each_pod_keeps_one_gateway_of_a_list(scene):
 def test_default_route_policy_leaves_replies_and_cluster_traffic_alone(scene):
     """cilium/cilium#17866 and #36929, antrea-io/antrea#3362."""
     pod = scene.web[0]
+    scene.undo.enter_context(forwarding(scene.hosts["node1"].network))
     routes = [f"{address} via {node}" for address, node in zip(pod.addresses, scene.own("node1"), strict=True)]
     ip(f"-n {scene.cluster.layout.hub}", [f"route add {each}" for each in routes])
     scene.undo.callback(ip, f"-n {scene.cluster.layout.hub}", [f"route del {each}" for each in routes])

@@ -5,14 +5,14 @@ import errno
 import socket
 import subprocess
 from collections.abc import Iterator
-from contextlib import closing, contextmanager
+from contextlib import closing, contextmanager, nullcontext
 
 import pytest
 
 from cilia.cli.localcluster.cluster import LocalCluster
 from cilia.cli.localcluster.external_host import BRIDGE_PORT
 from cilia.cli.localcluster.machine import Machine
-from laboratory.faults.firewalls import KUBE_PROXY, USUAL, set_firewall
+from laboratory.faults.firewalls import forwarding
 from laboratory.traffic.bulk_transfer import transfer
 from laboratory.wait import wait_until
 from services.agent.base.datapath.loader.nat_ports import ephemeral_ports, masquerade_ports
@@ -168,13 +168,10 @@ def known_route(cluster: LocalCluster, pod: Machine, node: Machine) -> Iterator[
 
 
 async def test_direct_external_connection_to_pod_ip_is_not_masqueraded(shared: LocalCluster, peers: Peers) -> None:
-    set_firewall(peers.host.network, USUAL if is_native(shared) else KUBE_PROXY)
-    try:
-        with known_route(shared, peers.client, peers.host):
-            async with answering([peers.client]):
-                assert await reached(peers.external_host, peers.client) == set(WAYS)
-    finally:
-        set_firewall(peers.host.network, USUAL)
+    firewall = nullcontext() if is_native(shared) else forwarding(peers.host.network)
+    with firewall, known_route(shared, peers.client, peers.host):
+        async with answering([peers.client]):
+            assert await reached(peers.external_host, peers.client) == set(WAYS)
 
 
 async def test_non_masquerade_cidr_sees_pod_source_ips(shared: LocalCluster, peers: Peers) -> None:

@@ -22,12 +22,12 @@ from laboratory.balancing.control import Services
 from laboratory.balancing.manifests import NAMESPACE, PORT, TARGET_PORT, service
 from laboratory.policies import Policies
 from laboratory.programs.former_tree import ROOT
-from laboratory.traffic.echo_servers import serve_udp
+from laboratory.traffic.echo_servers import UdpEcho, serve_udp
 from laboratory.wait import wait_until
 from services.agent.core.conntrack.quota import FAMILIES
 from tests.cluster.test_faults import Watched, count_drops
 
-NODE_PORT = 30080
+NODE_PORT, HOST_PORT = 30080, 9090
 REPLY_SECONDS = 5
 POLICY = f"""
 apiVersion: cilium.io/v2
@@ -101,9 +101,14 @@ async def _paths(cluster: LocalCluster, stack: AsyncExitStack) -> dict[str, tupl
     """Create the pods and the service; return each path's client, address and port."""
     web, world = cluster.pod("node1", NAMESPACE, "web", {"app": "web"}), cluster.external_host()
     near, far = (cluster.pod(node, NAMESPACE, f"client-{node}", {"app": "client"}) for node in ("node1", "node2"))
+    node1, node2 = cluster.host("node1"), cluster.host("node2")
     for server in (web, world):
         stack.callback((await serve_udp(server, TARGET_PORT)).close)
-    ports = [{"protocol": "UDP", "port": PORT, "targetPort": TARGET_PORT, "nodePort": NODE_PORT}]
+    # On all addresses, it would reply from the route's source, which changes with the release.
+    bound = node1.open_socket(socket.SOCK_DGRAM, to=node1.ipv4)
+    bound.bind((node1.ipv4, TARGET_PORT))
+    stack.callback(UdpEcho(bound).close)
+    ports = [{"protocol": "UDP", "port": PORT, "targetPort": TARGET_PORT, "nodePort": NODE_PORT, "hostPort": HOST_PORT}]
     manifest = service(type="NodePort", ports=ports, ipFamilyPolicy=None, clusterIP="10.96.0.80")
     await asyncio.to_thread(Services(cluster).apply, manifest)
     await asyncio.to_thread(Policies(cluster).apply, POLICY)
@@ -112,8 +117,12 @@ async def _paths(cluster: LocalCluster, stack: AsyncExitStack) -> dict[str, tupl
         "other node, IPv6": (far, web.ipv6, TARGET_PORT),
         "ClusterIP": (far, "10.96.0.80", PORT),
         "masqueraded": (far, world.ipv4, TARGET_PORT),
-        "NodePort": (world, cluster.host("node1").ipv4, NODE_PORT),
-        "relayed NodePort": (world, cluster.host("node2").ipv4, NODE_PORT),
+        "NodePort": (world, node1.ipv4, NODE_PORT),
+        "relayed NodePort": (world, node2.ipv4, NODE_PORT),
+        "pod to another node": (far, node1.ipv4, TARGET_PORT),
+        "node to remote pod": (node2, web.ipv4, TARGET_PORT),
+        "pod to host port": (far, node1.ipv4, HOST_PORT),
+        "node to host port": (node2, node1.ipv4, HOST_PORT),
     }
 
 
