@@ -9,6 +9,7 @@ from cilia.contracts.gateway_secrets import access_keys
 from cilia.contracts.keys import Keys
 from cilia.contracts.node_addresses import address_keys, held_keys
 from cilia.contracts.origins import is_imported
+from cilia.contracts.pod_criteria import counted_keys, relabelling_key
 from cilia.contracts.principals import ELECTED
 from cilia.contracts.services import Service
 from cilia.contracts.tables import PolicyObject
@@ -53,12 +54,20 @@ class SavedKeys:
         reserved = (
             *(keys.nodes, keys.blocks, keys.former_grants, keys.node_labels),
             *(keys.identities, keys.identity_values, keys.identity_refs, address_keys(keys), held_keys(keys)),
-            *(keys.remote_nodes, keys.remote_identities, keys.remote_encryption),
+            *(keys.remote_nodes, keys.remote_identities, keys.remote_encryption, keys.remote_selectors),
+            counted_keys(keys),  # so that pods keep their identities while the policies are imported
             keys.loadbalancer + "gateway-reports/",  # so that no Gateway's status flaps
             keys.hosts.root,  # so that each node's confirmed host version stays resolved
         )
         derived = (
-            *(keys.endpoints, keys.stale, keys.identities_unused, keys.findings, keys.policy_cause),
+            *(
+                keys.endpoints,
+                keys.stale,
+                keys.identities_unused,
+                keys.findings,
+                keys.policy_cause,
+                relabelling_key(keys),
+            ),
             *(keys.standings, keys.remote_endpoints, keys.remote_backends, keys.mesh_replicas, keys.export.root),
             *(keys.histories, keys.leaders, keys.fences, keys.all_progress, keys.deleted_addresses),
             *(keys.loadbalancer + "head", keys.loadbalancer + "precedence", keys.loadbalancer + "announced"),
