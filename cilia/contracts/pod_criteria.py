@@ -24,6 +24,8 @@ NETWORK_KEYS: Final = {4: f"{PLATFORM_PREFIX}network.ipv4", 6: f"{PLATFORM_PREFI
 """IP family -> key of the label with the longest prefix that policies name around a pod."""
 MAX_KEY_CHARACTERS: Final = 16_000
 """Maximum total length of a list of label keys that a cluster shares with the others of a mesh."""
+ANY_CRITERION: Final = "*"
+"""Stands for all criteria, if too many are pending to list them."""
 
 ScopedKey = tuple[str, str]
 """A namespace, which is empty for all namespaces, and a label key."""
@@ -82,7 +84,7 @@ class Relabelling(Struct, frozen=True, omit_defaults=True):
     revision: Revision = Revision(0)
     """``pending`` covers the keys below ``counted/`` up to this revision."""
     pending: dict[str, PendingPods] = {}
-    """By the text of each criterion."""
+    """By the text of each criterion, or ANY_CRITERION."""
     shared: tuple[ScopedKey, ...] = ()
     """The label keys that the other clusters of a mesh should count."""
 

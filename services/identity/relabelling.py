@@ -29,7 +29,14 @@ from cilia.contracts.agent import AGENT_ENDPOINT_GET, AGENT_ENDPOINT_REPUBLISH, 
 from cilia.contracts.ids import Identity, NodeName, Revision
 from cilia.contracts.labels import canonical, from_canonical, named_port_labels, parse_labels
 from cilia.contracts.mesh import cluster_of
-from cilia.contracts.pod_criteria import PendingPods, PodCriterion, Relabelling, counted_keys, relabelling_key
+from cilia.contracts.pod_criteria import (
+    ANY_CRITERION,
+    PendingPods,
+    PodCriterion,
+    Relabelling,
+    counted_keys,
+    relabelling_key,
+)
 from cilia.contracts.realisation import POLICY_KNOWN, WaitKnown
 from cilia.contracts.tables import Endpoint
 from cilia.runtime.concurrency.notify import Wakeup
@@ -47,6 +54,8 @@ MAX_CONCURRENT: Final = 64
 MAX_PER_NODE: Final = 8
 KEYS_PER_TXN: Final = 100
 MAX_LISTED_NODES: Final = 3
+MAX_PENDING: Final = 1000
+"""Maximum number of criteria that the record lists, because it must fit into one etcd value."""
 RESPONSE_SECONDS: Final = 10.0
 RETRY_SECONDS: Final = 1.0
 PAUSE_SECONDS: Final = 0.01
@@ -258,17 +267,18 @@ class Relabeller:
         raise Unavailable("identity", "the pod has changed in the meantime")
 
     async def _report(self, revision: Revision) -> None:
-        nodes = defaultdict[PodCriterion, list[NodeName]](list)
+        nodes = defaultdict[str, list[NodeName]](list)
         overdue = {node for node, work in self._work.items() if work.is_overdue}
         overdue |= self._cache.stale
         for node in sorted(self._work, key=lambda node: (node in overdue, node)):
-            for criterion in self._work[node].lacking:
-                nodes[criterion].append(node)
+            lacking = {*map(str, self._work[node].lacking)}
+            for text in lacking if len(nodes) + len(lacking) <= MAX_PENDING or not lacking else (ANY_CRITERION,):
+                nodes[text].append(node)
         pending = {
-            str(criterion): PendingPods(tuple(some[:MAX_LISTED_NODES]), is_overdue=some[0] in overdue)
-            for criterion, some in nodes.items()
+            text: PendingPods(tuple(some[:MAX_LISTED_NODES]), is_overdue=some[0] in overdue)
+            for text, some in nodes.items()
         }
-        if not self._work:
+        if not any(work.is_running for work in self._work.values()):
             self._announced.clear()
         record = Relabelling(self._rules, revision, pending, self._cache.criteria.shared)
         if record != self._cache.criteria.stored:

@@ -23,6 +23,7 @@ from cilia.contracts.loadbalancer import AGENT_SERVICES_AWAIT, AwaitServices, Se
 from cilia.contracts.realisation import NodeRealised, Realised, WaitRealised
 from cilia.contracts.services import SHARDS
 from cilia.model.balancing.pod_criteria import spec_criteria
+from cilia.model.label_filter import shared_label_filter
 from cilia.runtime.concurrency.notify import Broadcast, Wakeup
 from cilia.runtime.errors import Failure, Unavailable
 from cilia.store.replica.relabelling import Pending, read_relabelling, select_pending, wait_relabelled
@@ -112,7 +113,8 @@ class Waiter:
         async with informer.turn:
             stored = informer.cache.catalog.objects
             found = filter(None, map(stored.get, keys)) if keys else stored.values()
-            return select_pending(record, (criterion for each in found for criterion in spec_criteria(each.spec)))
+            criteria = {criterion for each in found for criterion in spec_criteria(each.spec)}
+        return select_pending(record, shared_label_filter(record.rules).select_criteria(criteria))
 
     async def _wait_for_revision(self, request: WaitRealised) -> Realised:
         informer, revision, keys, requested_ns = self._informer, request.revision, request.keys, time.time_ns()

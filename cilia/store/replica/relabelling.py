@@ -17,7 +17,7 @@ from cilia.bus.rpc.node_poll import MAX_REASONS, poll_until
 from cilia.contracts.identity_service import IDENTITY_PREFIXES, AllocatePrefixes
 from cilia.contracts.keys import Keys
 from cilia.contracts.messages import Problem, ProblemCode
-from cilia.contracts.pod_criteria import PendingPods, PodCriterion, Relabelling, relabelling_key
+from cilia.contracts.pod_criteria import ANY_CRITERION, PendingPods, PodCriterion, Relabelling, relabelling_key
 from cilia.contracts.realisation import Realised
 from cilia.runtime.concurrency.deadline import seconds_left
 from cilia.runtime.concurrency.notify import finishes_within
@@ -45,16 +45,21 @@ async def read_relabelling(etcd: Etcd, keys: Keys) -> Relabelling:
 
 def select_pending(record: Relabelling, criteria: Iterable[PodCriterion]) -> Pending:
     """Return those of some criteria that the identities of some pods lack."""
-    return {text: record.pending[text] for text in map(str, criteria) if text in record.pending}
+    found = ((text, record.pending.get(text) or record.pending.get(ANY_CRITERION)) for text in map(str, criteria))
+    return {text: pods for text, pods in found if pods}
 
 
 def describe_pending(pending: Pending) -> tuple[str, ...]:
     """Return a sentence for each of the first criteria."""
     return tuple(
-        f"the identities of pods on {', '.join(pods.nodes)} do not include "
-        f"{PodCriterion.parse(text).display_name} yet; check the agents and the identity component"
+        f"the identities of pods on {', '.join(pods.nodes)} do not include {_name(text)} yet; "
+        "check the agents and the identity component"
         for text, pods in sorted(pending.items())[:MAX_REASONS]
     )
+
+
+def _name(text: str) -> str:
+    return "all selected labels" if text == ANY_CRITERION else PodCriterion.parse(text).display_name
 
 
 async def relabel_pods(bus: Bus, etcd: Etcd, keys: Keys, criteria: Collection[PodCriterion]) -> None:

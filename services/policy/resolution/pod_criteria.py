@@ -82,12 +82,13 @@ class PendingPolicies:
             return {}
         informer = self._informer
         rows = {key: informer.stored[key].row for key in keys if key in informer.stored}
-        criteria = await _find_criteria(shared_label_filter(record.rules), rows)
+        rules = shared_label_filter(record.rules)
+        criteria = await _find_criteria(rules, rows)
 
         def add_services() -> None:
             engine = informer.resolver.current()
             for key in (key for key, row in rows.items() if may_name_services(row)):
-                criteria[key] |= pod_criteria_of(with_peers(engine.policy(key), engine.services))
+                criteria[key] |= rules.select_criteria(pod_criteria_of(with_peers(engine.policy(key), engine.services)))
 
         await informer.turns.run(add_services)
         return {key: select_pending(record, each) for key, each in criteria.items()}

@@ -11,7 +11,7 @@ from cilia.contracts.identity_service import AllocatePrefixes, PublishEndpoint
 from cilia.contracts.ids import Incarnation
 from cilia.contracts.labels import security_labels
 from cilia.contracts.messages import Empty
-from cilia.contracts.pod_criteria import PendingPods, PodCriterion, PodCriterionKind
+from cilia.contracts.pod_criteria import ANY_CRITERION, PendingPods, PodCriterion, PodCriterionKind
 from cilia.contracts.realisation import Realised, WaitKnown
 from cilia.contracts.tables import Endpoint, Node
 from cilia.runtime.concurrency.deadline import use_deadline
@@ -199,3 +199,13 @@ async def test_remote_pod_is_pending_only_for_a_selector_that_covers_its_cluster
         cluster.etcd.remove(KEYS.remote_endpoints + "west/n1/1")
         await asyncio.sleep(ROUNDS)
         assert await cluster.pending() == {}
+
+
+@in_fake_time
+async def test_criteria_that_are_too_many_to_list_are_all_pending(monkeypatch):
+    monkeypatch.setattr("services.identity.relabelling.MAX_PENDING", 0)
+    async with running() as cluster:
+        cluster.absent = {"n2"}
+        with pytest.raises(Refused, match=f"pods on n2 do not include the label {POD_NAME}"):
+            await cluster.prepare(seconds=5)
+        assert [*await cluster.pending()] == [ANY_CRITERION]

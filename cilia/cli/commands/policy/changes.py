@@ -28,6 +28,7 @@ from cilia.contracts.policies import ApplyPolicies, ChangeAction, NodeForecast, 
 from cilia.contracts.realisation import POLICY_WAIT, Realised, WaitRealised
 from cilia.contracts.tables import PolicyObject, Staleness, policy_name
 from cilia.manifests.documents import describe_enforced_part
+from cilia.model.label_filter import DEFAULT_FILTER
 from cilia.model.policy.observed.comparison import PARTLY_DENIED, FlowChange, PolicyDiff
 from cilia.model.policy.observed.record import BadFlows
 from cilia.model.policy.stored.recovery import decode_document, load_policy
@@ -196,6 +197,7 @@ async def _find_idle_policies(session: Session, changed: PoliciesChanged, *, dry
     found = [
         f"{policy_name(key)} selects no endpoint" + (f": did you mean {hint}?" if hint else "")
         for key, hint in idle.hints.items()
+        if not (dry and _may_add_labels(key, kept[key]))
     ]
     if len(found) > MAX_IDLE_WARNINGS:
         found[MAX_IDLE_WARNINGS:] = [f"{len(found) - MAX_IDLE_WARNINGS} more policies select no endpoint"]
@@ -209,6 +211,13 @@ async def _find_idle_policies(session: Session, changed: PoliciesChanged, *, dry
     elif Condition.AUDITED in idle.conditions:
         found.append("policies in audit mode deny nothing; 'cilia policy list' shows which they are")
     return found
+
+
+def _may_add_labels(key: str, document: str) -> bool:
+    """Return True if a policy's subjects may get a tested label only once it is stored."""
+    kind, namespace, name = key.split("/", 2)
+    specs = load_policy(PolicyObject(kind, namespace, name, document)).policy.specs
+    return any(DEFAULT_FILTER.may_omit(each.key) for spec in specs for each in spec.subject.requirements)
 
 
 async def print_rollout(session: Session, realised: Realised) -> None:
