@@ -12,6 +12,7 @@ from cilia.contracts.messages import Empty, Revised
 from cilia.contracts.policies import ApplyPolicies
 from cilia.contracts.recovery import SkipSources
 from cilia.contracts.replicas import ReplicaStatus
+from cilia.contracts.secrets import ApplySecret, Secret, SecretChanged
 from cilia.contracts.services import BackendState
 from cilia.store.replica.marks import Step
 from tests.cluster.test_faults import WEB
@@ -92,6 +93,7 @@ def test_each_applied_kind_is_awaited_under_its_source(tmp_path):
                 "loadbalancer", "mark", MarkBackend("shop/web", "192.0.2.9", BackendState.MAINTENANCE), Revised
             )
             await scene.ask("policy", "apply", ApplyPolicies(WEB), Revised)
+            await scene.ask("policy", "secret-apply", ApplySecret(Secret("shop/token", {"value": b"x"})), SecretChanged)
             await asyncio.sleep(5)
 
         setting = ApplyPolicies(json.dumps(ENFORCEMENT | {"spec": {"mode": "always"}}))
@@ -100,6 +102,7 @@ def test_each_applied_kind_is_awaited_under_its_source(tmp_path):
         await scene.restart(COMPONENTS, scene.acts.wipe)
         assert {source: text.split(": ")[1].partition(";")[0] for source, text in (await reasons(scene)).items()} == {
             "applied": "CiliaEnforcement (1 of 1), CiliumNetworkPolicy (1 of 1)",
+            "applied-secrets": "Secret (1 of 1)",
             "applied-services": "CiliumLoadBalancerIPPool (1 of 1), Service (1 of 1), backend override (1 of 1)",
         }
         await apply_all()

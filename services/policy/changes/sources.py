@@ -21,7 +21,7 @@ from services.policy.changes.broken_files import broken_files_of
 from services.policy.resolution.informer import PolicyInformer
 
 
-async def report_applied(informer: PolicyInformer, count_secrets: applied.CountApplied | None = None) -> None:
+async def report_applied(informer: PolicyInformer, count_secrets: applied.CountApplied) -> None:
     """Keep the counts of the directly applied policies and secrets current, on the leader."""
     barrier, policies = informer.mirror.barrier, Counter[str]()
     counted: object = None
@@ -32,7 +32,7 @@ async def report_applied(informer: PolicyInformer, count_secrets: applied.CountA
         if (version := (informer.ledger.start_revision, informer.ledger.newest, sources)) != counted:
             rows = (each.row for each in informer.stored.values() if not is_imported(each.row.author))
             counted, policies = version, Counter(row.kind for row in rows if DIRECTORY + row.owner not in sources)
-        return {**policies, **(await count_secrets() if count_secrets else {})}
+        return {**policies, **await count_secrets()}
 
     await applied.report_applied(informer, barrier, count, APPLIED)
 

@@ -37,3 +37,16 @@ def test_advertised_cluster_ips_fail_the_check_unless_they_are_exposed(check: Ch
     exposed = PLAIN + "bpf: {lbExternalClusterIP: true}"
     assert not failing(check({"values.yaml": exposed}))
     assert converted(exposed).values["agent"]["settings"]["balancer.external_cluster_ips"] is True
+
+
+def test_external_ips_and_guarded_node_ports_are_reported_as_different(check: Check) -> None:
+    spec = "{type: LoadBalancer, ports: [{port: 80}], externalIPs: [192.0.2.7], loadBalancerSourceRanges: [10.0.0.0/8]}"
+    pool = manifest("CiliumLoadBalancerIPPool", "{blocks: [{cidr: 192.0.2.0/24}]}")
+
+    def differences(files: dict[str, str]) -> str:
+        return " ".join(each["detail"] for each in check(files).json["findings"] if each["support"] == "different")
+
+    found = differences({"a.yaml": manifest("Service", spec, "v1")})
+    assert "only clients outside the cluster are served at 192.0.2.7" in found
+    assert "source ranges also guard its NodePorts" in found
+    assert "192.0.2.7" not in differences({"pool.yaml": pool})

@@ -118,4 +118,5 @@ async def test_conflicting_service_serves_cluster_ip_until_conflict_clears(rig: 
         assert (await rig.stored())["Service/shop/first"]["spec"]["externalIPs"] == ["198.51.100.1"]
         rig.api.delete("Service", "shop/first")
         await rig.wait_row("second", external_ips=("198.51.100.1",))
-    assert len(rig.events("second")) == 1
+        assert "198.51.100.1" in await rig.wait_event("second", "OutsideOnly")
+    assert [reason for reason, _ in rig.events("second")] == ["Refused", "OutsideOnly"]
