@@ -44,7 +44,7 @@ def test_external_ips_and_guarded_node_ports_are_reported_as_different(check: Ch
     pool = manifest("CiliumLoadBalancerIPPool", "{blocks: [{cidr: 192.0.2.0/24}]}")
 
     def differences(files: dict[str, str]) -> str:
-        return " ".join(each["detail"] for each in check(files).json["findings"] if each["support"] == "different")
+        return " ".join(each.detail for each in check(files).findings if each.support == "different")
 
     found = differences({"a.yaml": manifest("Service", spec, "v1")})
     assert "only clients outside the cluster are served at 192.0.2.7" in found
