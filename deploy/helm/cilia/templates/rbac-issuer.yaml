@@ -25,13 +25,13 @@ apiVersion: rbac.authorization.k8s.io/v1
 kind: Role
 metadata: {{- include "cilia.metadata" (list . "issuer") | nindent 2 }}
 rules:
-  # RBAC cannot restrict `create` to resource names.
+  # RBAC cannot restrict `create` to resource names; admission-manager.yaml does.
   - {apiGroups: [""], resources: [secrets], verbs: [create]}
   - apiGroups: [""]
     resources: [secrets]
     verbs: [get, update]
     resourceNames:
-      {{- range concat (list "admin" "authority" "etcd" "etcd-members" "observer" "trust") (keys .Values.services | sortAlpha) }}
+      {{- range include "cilia.issuerSecrets" . | fromJsonArray }}
       - cilia-{{ . }}
       {{- end }}
 ---

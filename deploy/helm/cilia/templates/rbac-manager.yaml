@@ -1,5 +1,6 @@
 {{- if not .Values.cleanup }}
 # The permissions that the manager needs in addition to those of a certificate issuer.
+# admission-manager.yaml limits what it may create, patch and delete.
 apiVersion: rbac.authorization.k8s.io/v1
 kind: Role
 metadata: {{- include "cilia.metadata" (list . "manager") | nindent 2 }}
