@@ -118,7 +118,7 @@ class Site:
     async def pod(self, node: str, name: str, **runtime_config: Any) -> Machine:
         """Return a new pod whose label ``app`` is its name."""
         uid = f"uid-{next(self._numbers)}"
-        self.tell_pod(node, name, Workload(uid, (("app", name),)))
+        self.tell_pod(node, name, Workload(uid, (("app", name),), probe_ports=()))
         return await self.sandbox(node, name, uid, **runtime_config)
 
     def remove(self, netns: str) -> None:

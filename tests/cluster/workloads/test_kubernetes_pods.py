@@ -182,15 +182,27 @@ async def test_policy_tracks_node_labels_and_remote_node_entity_still_matches(si
             assert await reaches_tcp(host, web.ipv4, PORT + 1, seconds=PATIENT)
 
 
-async def test_local_node_reaches_its_pods_despite_deny_policy(site: Site, policies: Policies) -> None:
+async def test_local_node_passes_a_denial_only_on_probed_ports(site: Site, policies: Policies) -> None:
     policies.apply(NOBODY)
-    async with site.publishing():
-        pods = [await site.pod("node1", name) for name in ("denied", "closed")]
     own, other = map(site.cluster.host, POD_CIDRS)
-    async with echoing(pods, tcp=[PORT]):
-        addresses = [address for pod in pods for address in pod.addresses]
-        assert all([await reaches_tcp(own, address, PORT, seconds=PATIENT) for address in addresses])
-        assert not any(await asyncio.gather(*(reaches_tcp(other, address, PORT) for address in addresses)))
+    labels, unprobed = (("app", "denied"),), PORT + 1
+
+    def explain(port: int) -> str:
+        return policies.cilia("policy", "explain", "node1", "shop/denied", f"{port}/TCP").stdout
+
+    async with site.publishing():
+        site.tell_pod("node1", "denied", Workload("denied", labels))  # as release 0.4 publishes it
+        denied, closed = await site.sandbox("node1", "denied", "denied"), await site.pod("node1", "closed")
+        async with echoing([denied, closed], tcp=[PORT, unprobed]):
+            assert await reaches_tcp(own, denied.ipv4, unprobed, seconds=PATIENT)
+            site.tell_pod("node1", "denied", Workload("denied", labels, probe_ports=(PORT,)))
+            await wait_while(lambda: reaches_tcp(own, denied.ipv4, unprobed))
+            for pod, port, passes in ((denied, PORT, True), (denied, unprobed, False), (closed, unprobed, True)):
+                for address in pod.addresses:
+                    assert await reaches_tcp(own, address, port, seconds=PATIENT if passes else 0.5) is passes
+                    assert not await reaches_tcp(other, address, port)
+        assert "ALLOWED" in explain(PORT)
+        assert "DENIED" in explain(unprobed)
 
 
 async def test_host_port_reaches_pod_from_everywhere_and_moves_to_new_sandbox(site: Site) -> None:
