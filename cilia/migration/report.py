@@ -16,6 +16,7 @@ from cilia.manifests.documents import Field
 from cilia.migration.conflicts import find_conflicts
 from cilia.migration.fields import source_of, subject_of
 from cilia.migration.gateways import check_gateways
+from cilia.migration.labels import describe_omitted_keys
 from cilia.migration.objects import check_objects, list_objects
 from cilia.migration.parsed import parse_valid
 from cilia.migration.services import check_external_ips
@@ -77,6 +78,7 @@ def _check_all(objects: Sequence[Field], values: Mapping[str, Any]) -> list[Migr
         *(each for check in (check_admission, check_gateways) for each in check(objects, values, workloads)),
         *check_reach(objects, values),
         *check_external_ips(objects, values),
+        *describe_omitted_keys(workloads.omitted_keys),
     ]
     subjects = {each.subject for each in joint}
     return joint + [

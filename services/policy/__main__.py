@@ -60,6 +60,7 @@ from services.policy.resolution.identity_nodes import IdentityNodes
 from services.policy.resolution.informer import PolicyInformer
 from services.policy.resolution.layout import record_layout
 from services.policy.resolution.parse_cache import ParseCache
+from services.policy.resolution.pod_criteria import prepare_pods
 from services.policy.resolution.resolver import EngineResolver
 from services.policy.resolution.services import ResolvedServices
 from services.policy.rollout.assembly import HostRollout
@@ -181,6 +182,7 @@ def _make_store(bus: Bus, informer: PolicyInformer, capacities: MapCapacities, s
         services.prefixes_of,
         prefixes.reserve_node_identities,
         kinds,
+        partial(prepare_pods, bus, informer),
     )
 
 

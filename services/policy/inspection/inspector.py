@@ -51,6 +51,7 @@ from services.policy.hosts.progress import Unsettled, find_lacking, find_unsettl
 from services.policy.inspection.traits import Traits, find_conditions, read_traits
 from services.policy.realisation.waiter import RevisionWaiter
 from services.policy.resolution.informer import PolicyInformer
+from services.policy.resolution.pod_criteria import PendingPolicies
 
 T = TypeVar("T")
 R = TypeVar("R")
@@ -74,6 +75,7 @@ class Inspector:
         self._informer = informer
         self._waiter = waiter
         self._traits: dict[str, Traits] = {}
+        self._pending = PendingPolicies(informer)
 
     @property
     def calls(self) -> Calls:
@@ -105,6 +107,7 @@ class Inspector:
         unsettled = await run_sliced(find_unsettled(hosts, hosts.names if has_hosts else ()))
         spreads = await self._rollout_progress(policies, late, unsettled) if request.counts_nodes else {}
         states, current = await self._states(policies, late, unsettled), self._informer.resolver.current
+        await self._pending.add_late_nodes(states, spreads)
         layer7 = await stored_layer7_warnings(self._informer, spreads)
         async for key, found in self._map_in_batches([*spreads], lambda key: stored_policy_warnings(current(), key)):
             states[key] = structs.replace(states[key], warnings=layer7.get(key, ()) + found + policies[key].warnings)
@@ -127,7 +130,7 @@ class Inspector:
             self._informer.ledger.newest,
             len(policies),
             dict(conditions),
-            late,
+            tuple(sorted({*late}.union(*(await self._pending.find_nodes(policies)).values()))),
             tuple(self._informer.nodes.nodes),
             authenticating=() if cluster.audit or cluster.mode is Mode.NEVER else await self._authenticating(policies),
             settings=await self._informer.turns.run(self._settings),

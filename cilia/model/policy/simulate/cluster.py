@@ -18,6 +18,7 @@ from cilia.model.policy.engine.engine import Engine
 from cilia.model.policy.engine.events import EndpointsChanged, IdentityPut, PolicyPut, ServiceChanged
 from cilia.model.policy.engine.node_criteria import API_SERVER, NodeCriteria, criteria_of
 from cilia.model.policy.engine.options import Options
+from cilia.model.policy.engine.pod_criteria import PodNetworks, pod_criteria_of
 from cilia.model.policy.engine.reserved import labels_of_prefix, world_identity
 from cilia.model.policy.engine.rules import Policy, Prefix, within
 from cilia.model.policy.engine.selectors import ContainerPort
@@ -222,12 +223,15 @@ class DescribedCluster:
             yield DescribedEnd(str(item.id), identity, ports)
 
     def _load_pods(self) -> Iterator[DescribedEnd]:
+        networks = PodNetworks(each for policy in self.policies.values() for each in pod_criteria_of(policy))
         for pod in self.description.pods:
             labels = workload(pod.namespace, pod.labels, self.description.namespaces.get(pod.namespace))
             if pod.gateway:
                 labels = replica_labels(
                     f"{pod.namespace}/{pod.gateway}", self.description.namespaces.get(pod.namespace)
                 )
+            elif pod.cluster in ("", self.description.cluster):
+                labels |= networks.labels_of(str(ip_address(each)) for each in pod.addresses)
             if cluster := pod.cluster or self.description.cluster:
                 labels |= {cluster_label(cluster)}
             labels |= _port_labels(pod.ports)
