@@ -12,7 +12,7 @@ from itertools import chain
 
 from cilia.model.policy.engine.authentication import select_listed_pods
 from cilia.model.policy.engine.mapstate import RuleEntry, expand_rule
-from cilia.model.policy.engine.rules import Action, Policy, Rule, Selector, Spec, Tier
+from cilia.model.policy.engine.rules import Action, Policy, Rule, Selector, Spec
 from cilia.model.policy.engine.selector_index import SelectorIndex
 from cilia.model.policy.engine.selectors import ANY_POD, NO_SELECTIONS, Selection, tests_only_cluster
 from cilia.model.policy.engine.tiers import Step, ordered_rules, steps_of
@@ -66,12 +66,6 @@ class BoundSpec:
             for each in peers or ()
             if each.may_select_our_pods and not (each.selector.is_by_address or tests_only_cluster(each.selector))
         )
-
-    @cached_property
-    def denies_egress(self) -> bool:
-        """Whether it enforces an explicit denial (:mod:`~.explicit_denials`)."""
-        is_explicit = not self.spec.audit and self.spec.tier is not Tier.BASELINE
-        return is_explicit and any(rule.egress and rule.deny for rule in self.spec.rules)
 
     @cached_property
     def limited(self) -> frozenset[Selection]:
