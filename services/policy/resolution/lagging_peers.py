@@ -64,11 +64,11 @@ class LaggingPeerFinder:
     """Handles the requests of ``policy.known`` that have ``grants``.
 
     Args:
-        on_awaited: Called when an agent waits for lagging nodes.
+        on_lag: Called when a request finds lagging nodes, whose acknowledgement may be lost.
     """
 
-    def __init__(self, informer: PolicyInformer, on_awaited: Callable[[], None]) -> None:
-        self._informer, self._on_awaited = informer, on_awaited
+    def __init__(self, informer: PolicyInformer, on_lag: Callable[[], None]) -> None:
+        self._informer, self._on_lag = informer, on_lag
         self._lag: _Lag | None = None
         self._finding = asyncio.Lock()
         self._policies: dict[Identity, _PeerPolicy] = {}
@@ -90,9 +90,10 @@ class LaggingPeerFinder:
         asked = [
             (each, lag.peers if each.peers is None else lag.peers.intersection(each.peers)) for each in request.grants
         ]
+        if lag.nodes:  # while any node seems to lag, later changes need caution too
+            self._on_lag()
         if not (pairs := sum(len(peers) for _, peers in asked)):
             return LaggingPeers(lag.revision)
-        self._on_awaited()
         nodes = lag.nodes[:MAX_NAMED_NODES]
         if (
             pairs > MAX_PAIRS
