@@ -14,6 +14,7 @@ from cilia.store.replica import editions
 from laboratory.kubernetes.fake_api.objects import namespace
 from laboratory.kubernetes.gateway_api import build, definition, gateway, ingress, route
 from laboratory.wait import wait_until, wait_while
+from services.kubernetes.api.optional import OptionalReflector
 from services.kubernetes.gateways import infrastructure, status
 from services.kubernetes.imports import importer
 from services.kubernetes.imports.services import HEADLESS
@@ -203,10 +204,22 @@ async def record_of(rig, key):
     return await wait_until(lambda: rig.stage.kvstore.get(rig.keys.stored_object("loadbalancer", key)))
 
 
-async def test_route_is_imported_after_the_backend_tls_policies_even_if_their_list_is_late(rig):
+async def test_route_is_imported_after_the_backend_tls_policies_even_if_their_list_is_late(rig, monkeypatch):
     rig.api.apply(gateway(), route(), tls_policy())
-    rig.api.refuse("list", "backendtlspolicies", 500, times=3)
+    listing = asyncio.Event()
+    original = OptionalReflector._list
+
+    async def list_late(reflector):
+        if reflector.resource.kind == "BackendTLSPolicy":
+            await listing.wait()
+        await original(reflector)
+
+    monkeypatch.setattr(OptionalReflector, "_list", list_late)
     async with enabled(rig):
+        await record_of(rig, "Gateway/shop/web")
+        await rig.settle()
+        assert not await stored(rig, "HTTPRoute/shop/web")
+        listing.set()
         await record_of(rig, "HTTPRoute/shop/web")
         assert await stored(rig, "BackendTLSPolicy/shop/web")
 
