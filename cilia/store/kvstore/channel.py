@@ -194,7 +194,7 @@ class Channel:
 
     async def metrics_of(self, endpoint: str) -> str:
         """Request the metrics of one endpoint; see :meth:`Endpoints.read_metrics`."""
-        return await self._endpoints.read_metrics(endpoint)
+        return await asyncio.to_thread(self._endpoints.read_metrics, endpoint, self.timeout_seconds)
 
     async def _call_member(self, endpoint: int | str, name: str, *, needs_leader: bool) -> Any:
         method = f"Maintenance/{name}"

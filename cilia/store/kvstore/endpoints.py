@@ -1,6 +1,6 @@
 """Keeps one gRPC channel per etcd endpoint, while the members and the credentials change."""
 
-import asyncio
+import socket
 import time
 from typing import Any, Final
 
@@ -83,22 +83,21 @@ class Endpoints:
             raise Unavailable(f"etcd at {address}", "it is not a member")
         return self._channels[address]
 
-    async def read_metrics(self, address: str) -> str:
-        """Return the response to a request for a member's metrics, which any client may read.
+    def read_metrics(self, address: str, timeout_seconds: float) -> str:
+        """Return the response to a request for a member's metrics. This call blocks.
 
         Raises:
             OSError: The connection failed.
         """
         host, _, port = address.rpartition(":")
-        context = self._pair and self._pair.context()
-        reader, writer = await asyncio.open_connection(
-            host.strip("[]"), port, ssl=context, server_hostname=(context and self._server_name) or None
-        )
-        try:
-            writer.write(b"GET /metrics HTTP/1.0\r\n\r\n")
-            return (await reader.read()).decode(errors="replace")
-        finally:
-            writer.transport.abort()
+        host, pair = host.strip("[]"), self._pair
+        with (
+            socket.create_connection((host, int(port)), timeout_seconds) as plain,
+            pair.context().wrap_socket(plain, server_hostname=self._server_name or host) if pair else plain as stream,
+            stream.makefile(errors="replace") as response,
+        ):
+            stream.sendall(b"GET /metrics HTTP/1.0\r\n\r\n")
+            return response.read()
 
     def fail_over(self, endpoint: int) -> None:
         """Use the next endpoint, if ``endpoint`` is still in use."""
