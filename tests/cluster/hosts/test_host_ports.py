@@ -1,6 +1,8 @@
 """Pods and nodes keep their identity at the ports that another node forwards to its pods."""
 
 import json
+import socket
+from contextlib import closing
 
 import pytest
 
@@ -61,6 +63,18 @@ def test_pods_and_nodes_keep_their_identity_at_another_nodes_host_port_and_dnat_
         for kind, name in (("pod", "shop/web2"), ("node", "node/node2")):
             assert predict(policies, name, site.node.ipv4) == (kind in admitted,) * 2, (rule, kind)
     policies.delete_all()
-    site.backends.serve(site.node)  # its UDP socket is bound to all addresses
+    site.backends.serve(site.node)
     wait_until_working(to_node := ways_to(site.web[1], *site.node.addresses))
     assert sources(to_node) == set(site.web[1].addresses)
+
+
+def test_udp_server_on_all_addresses_of_a_node_replies_to_a_remote_pod_from_the_called_address(site):
+    with closing(site.node.listen(9001, socket.SOCK_DGRAM)) as server:
+        server.settimeout(5)
+        for address in site.node.addresses:
+            with site.web[1].open_socket(socket.SOCK_DGRAM, to=address) as client:
+                client.settimeout(5)
+                client.connect((address, 9001))
+                client.send(b"?")
+                server.sendto(b"!", server.recvfrom(1)[1])  # the route chooses the source
+                assert client.recv(1) == b"!"

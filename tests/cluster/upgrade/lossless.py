@@ -22,7 +22,7 @@ from laboratory.balancing.control import Services
 from laboratory.balancing.manifests import NAMESPACE, PORT, TARGET_PORT, service
 from laboratory.policies import Policies
 from laboratory.programs.former_tree import ROOT
-from laboratory.traffic.echo_servers import UdpEcho, serve_udp
+from laboratory.traffic.echo_servers import serve_udp
 from laboratory.wait import wait_until
 from services.agent.core.conntrack.quota import FAMILIES
 from tests.cluster.test_faults import Watched, count_drops
@@ -102,12 +102,8 @@ async def _paths(cluster: LocalCluster, stack: AsyncExitStack) -> dict[str, tupl
     web, world = cluster.pod("node1", NAMESPACE, "web", {"app": "web"}), cluster.external_host()
     near, far = (cluster.pod(node, NAMESPACE, f"client-{node}", {"app": "client"}) for node in ("node1", "node2"))
     node1, node2 = cluster.host("node1"), cluster.host("node2")
-    for server in (web, world):
+    for server in (web, world, node1):
         stack.callback((await serve_udp(server, TARGET_PORT)).close)
-    # On all addresses, it would reply from the route's source, which changes with the release.
-    bound = node1.open_socket(socket.SOCK_DGRAM, to=node1.ipv4)
-    bound.bind((node1.ipv4, TARGET_PORT))
-    stack.callback(UdpEcho(bound).close)
     ports = [{"protocol": "UDP", "port": PORT, "targetPort": TARGET_PORT, "nodePort": NODE_PORT, "hostPort": HOST_PORT}]
     manifest = service(type="NodePort", ports=ports, ipFamilyPolicy=None, clusterIP="10.96.0.80")
     await asyncio.to_thread(Services(cluster).apply, manifest)
