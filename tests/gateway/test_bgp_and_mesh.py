@@ -40,6 +40,26 @@ def admit(cluster, name):
     }
 
 
+def check_egress(here, there):
+    """A local client needs a rule for the remote backend, and a remote client for the gateway."""
+    rows = json.loads(Policies(here).cilia("endpoint", "list", "-A", "-o", "json").stdout)
+    (replica,) = (each["ipv4"] for each in rows if "gateway" in each["name"])
+    in_here, in_there = ({"io.cilium.k8s.policy.cluster": each.layout.name} for each in (here, there))
+    for cluster, outcome, too_wide, enough in (
+        (here, 403, in_here, in_there | {"app": "web"}),
+        (there, "dropped", in_here, in_here | {"io.cilium.k8s.policy.gateway": "cilium-gateway-web"}),
+    ):
+        client = cluster.pod("node1", "shop", "client", {"app": "client"})
+        block_until(lambda: status(client, replica, "/", port=80, seconds=1) == 200)  # noqa: B023 (called at once)
+        for labels, expected in ((enough, 200), (too_wide, outcome)):
+            spec = {
+                "endpointSelector": {"matchLabels": {"app": "client"}},
+                "egress": [{"toEndpoints": [{"matchLabels": labels}]}],
+            }
+            apply(cluster, admit(here, "") | {"metadata": {"name": "client", "namespace": "shop"}, "spec": spec})
+            assert status(client, replica, "/", port=80, seconds=3) == expected
+
+
 def test_gateway_announced_by_bgp_reaches_a_remote_backend_whose_policy_names_it():
     names = [f"{each}{os.getpid()}" for each in ("gwa", "gwb")]
     with ExitStack() as stack:
@@ -57,3 +77,15 @@ def test_gateway_announced_by_bgp_reaches_a_remote_backend_whose_policy_names_it
         block_until(lambda: status(router, ADDRESS, "/", port=80) == 200)
         apply(there, admit(here, "cilium-gateway-other"))
         assert status(router, ADDRESS, "/", port=80, seconds=2) != 200
+
+
+def test_egress_policy_holds_for_a_remote_backend_and_for_a_remote_client():
+    names = [f"{each}{os.getpid()}" for each in ("gwc", "gwd")]
+    with ExitStack() as stack:
+        mesh = LocalMesh.up(names, nodes=1, agent_settings={"proxy-envoy": str(envoy_path())})
+        stack.callback(mesh.down)
+        here, there = mesh.clusters
+        stack.enter_context(serving(there.pod("node1", "shop", "web", {"app": "web"})))
+        apply(there, WEB)
+        apply(here, address_pool(blocks=[{"cidr": f"{ADDRESS}/32"}]), WEB, gateway(), route())
+        check_egress(here, there)

@@ -128,7 +128,7 @@ class Denials:
 
 
 @lru_cache(maxsize=1024)
-def route_guard(guarded: frozenset[str], port: int = 0) -> bytes:
+def route_guard(guarded: frozenset[str], port: int) -> bytes:
     """Return bytes that, appended to an HTTP route on a port, make it check its clients."""
     name, listener = DENIAL_FILTER["name"], f" {listener_name(port, is_udp=False)} "
     fields: Message = {

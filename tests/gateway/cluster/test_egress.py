@@ -5,6 +5,7 @@ from contextlib import ExitStack
 import pytest
 
 from cilia.contracts.services import SERVICES
+from laboratory.faults.etcd_backups import restore_snapshot
 from laboratory.wait import block_until
 from tests.cluster.http.web import PORT, connect, serving, status
 from tests.gateway.cluster.site import ADDRESSES, GATEWAY, HOST, IPV4
@@ -124,3 +125,23 @@ def test_clients_reach_only_the_ingress_whose_backend_their_rule_allows(site, po
         stack.enter_context(site.applied(policy("clients", "test", {"matchLabels": {"kind": "client"}}, egress=[rule])))
         assert {status(*each, port=80) for each in same} == {200}
         assert {status(*each, port=80, seconds=1) for each in other} == {"dropped"}
+
+
+def test_admission_and_its_denials_survive_a_restart_of_the_policy_component_and_a_restore(site, pod, tmp_path):
+    site.settle()
+    blog, guest = pod("node3", "press", "blog", app="blog"), pod("node1", "visitors", "guest", role="guest")
+    policies = [name for name in site.cluster.state.processes if name.startswith("service/policy")]
+    with serving(blog), site.applied(BLOG % {"namespace": "press"}), site.applied(of_guests(WEB)):
+        with always_denied(site, guest, "blog.test"):
+            site.cilia("backup", "--file", str(backup := tmp_path / "backup.db"))
+            for name in policies:
+                site.cluster.kill(name)
+            try:
+                assert site.get(client=guest) == 200
+            finally:
+                site.cluster.restart_gently(policies, print)
+            assert site.get(client=guest) == 200
+            restore_snapshot(site.cluster, backup)
+            site.cilia("status", "--wait", "--timeout", "90s")
+            site.settle()
+        assert site.get(client=guest) == 200
