@@ -21,6 +21,7 @@ from services.gateway.resources.denials import DENIAL_FILTER, Denials
 from services.gateway.resources.encoding import EXTENSION, encode_json
 from services.gateway.resources.environment import Endpoint, Environment
 from services.gateway.resources.filters import CORS_FILTER, GRPC_WEB_FILTER
+from services.gateway.resources.header_guard import HEADER_GUARD
 from services.gateway.resources.hosts import Hosts, misdirected_host, route_table
 from services.gateway.resources.retries import IDEMPOTENT_METHODS, NO_RETRY_RESET
 from services.gateway.resources.routes import route_entries
@@ -209,7 +210,7 @@ def connection_manager(
         "filters.network.http_connection_manager.v3.HttpConnectionManager",
         stat_prefix=STAT_PREFIX,
         rds={"route_config_name": table, "config_source": FROM_SUPERVISOR},
-        http_filters=[_special_cases(), CORS_FILTER, GRPC_WEB_FILTER, DENIAL_FILTER, _ROUTER],
+        http_filters=[_special_cases(), HEADER_GUARD, CORS_FILTER, GRPC_WEB_FILTER, DENIAL_FILTER, _ROUTER],
         upgrade_configs=[{"upgrade_type": each} for each in environment.upgrades],
         use_remote_address=True,
         xff_num_trusted_hops=options.trusted_hops,
