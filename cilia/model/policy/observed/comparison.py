@@ -20,6 +20,7 @@ from cilia.model.policy.observed.evaluator import FlowEvaluator, is_audited
 from cilia.model.policy.observed.families import choose_family
 from cilia.model.policy.observed.flows import ObservedFlow, name_of
 from cilia.model.policy.observed.node_ends import NodeEnds
+from cilia.model.policy.observed.pod_ends import PodEnds
 from cilia.model.policy.observed.uncertainty import find_uncertainty, may_allow_more
 from cilia.runtime.text.lists import join_few
 
@@ -109,8 +110,10 @@ def compare(
     for evaluator in filter(None, (before, after)):
         evaluator.follow_gateways(flows)
     at_gateways = {id(flow): reason for flow, reason in find_denied_clients(flows, before, after)}
+    pods = PodEnds((*after.policies, *(before.policies if before else ())))
     for flow in flows:
         variant, doubt = _choose_node(nodes.variants(flow) if nodes else {}, before, after) or (flow, "")
+        variant, of_pods = pods.choose(variant, before, after)
         variant, note = choose_family(variant, before, after)
         old, evaluated = before.evaluate_recorded(variant) if before else None, after.evaluate_recorded(variant)
         passed, uncertainty = _baseline_verdict(flow, old, evaluated)
@@ -124,7 +127,7 @@ def compare(
             if passed and old and is_audited(evaluated) and not is_audited(old):
                 audited.append(_flow_change(flow, evaluated, only_audited=True))
         else:
-            change = structs.replace(_flow_change(flow, evaluated), uncertainty=note)
+            change = structs.replace(_flow_change(flow, evaluated), uncertainty=note or of_pods)
             (allowed if evaluated.allowed else denied).append(change)
     return PolicyDiff(
         tuple(denied),

@@ -97,6 +97,11 @@ class FlowEvaluator:
         self._pools = [pool for each in engine.cluster_networks if not each.cluster for pool in each.pods]
 
     @property
+    def policies(self) -> Iterable[Policy]:
+        """The policies, with the peers of their Services."""
+        return self._evaluator.engine.policies.values()
+
+    @property
     def rules(self) -> Iterable[RulePath]:
         """Every rule that can match something."""
         return self._evaluator.rules
