@@ -34,7 +34,7 @@ from services.identity.gc import GCCounters, IdentityGC
 from services.identity.numbering import store_numbering, with_kept_id
 from services.identity.numbers import identity_range
 from services.identity.recovery import report_identities_ready, rows_to_restore
-from services.identity.relabelling import Relabeller
+from services.identity.relabelling import Relabeller, store_rules
 from services.identity.renumbering import Renumbering
 from services.identity.republication import Republication
 from services.identity.requests import Requests
@@ -44,14 +44,13 @@ from services.identity.views import make_views
 async def run(config: Config) -> None:
     """Run the component until it is stopped."""
     config = await with_kept_id(config)
-    numbers, label_filter = identity_range(config.numbering, config.identities), read_label_filter(config.labels)
+    numbers, cache = identity_range(config.numbering, config.identities), _make_cache(config)
     keys, metrics, collected = Keys(config.cluster), Metrics(), GCCounters()
-    match_nodes = "nodes" in config.policy_cidr_match_mode
-    cache = IdentityCache(keys, config.numbering, cidrs_match_nodes=match_nodes, rules=label_filter)
     _register_metrics(metrics, cache, collected)
     async with open_resources("identity", config) as resources:
         bus, etcd, election = resources.bus, resources.etcd, resources.election
         await store_numbering(etcd, keys, config.numbering, config.previous_numbering)
+        await store_rules(etcd, keys, config.labels)
         of_pods = (SparseBeaconPublisher(bus, ENDPOINTS), SparseBeaconPublisher(bus, ADDRESSES))
         others = (TablePublisher(bus, PREFIXES), TablePublisher(bus, POD_NAMES))
         tables = (TablePublisher(bus, IDENTITIES), *of_pods, *others)
@@ -80,7 +79,7 @@ async def run(config: Config) -> None:
         relabel = Relabeller(bus, pods, barrier, rules=config.labels, linger_seconds=config.gc_seconds).run
         settle = partial(report_identities_ready, barrier, addresses.is_settled)
         watches = WatchServer(resources, *make_views(tables[0], of_pods[0]))
-        owner = Replica(
+        await Replica(
             resources=resources,
             unreadable=informer.unreadable,
             publishers=tables,
@@ -101,8 +100,12 @@ async def run(config: Config) -> None:
             ready=informer.ready,
             metrics=metrics,
             withheld=(IDENTITY_OWNERS,),
-        )
-        await owner.run()
+        ).run()
+
+
+def _make_cache(config: Config) -> IdentityCache:
+    rules, match_nodes = read_label_filter(config.labels), "nodes" in config.policy_cidr_match_mode
+    return IdentityCache(Keys(config.cluster), config.numbering, cidrs_match_nodes=match_nodes, rules=rules)
 
 
 def _register_metrics(metrics: Metrics, cache: IdentityCache, collected: GCCounters) -> None:

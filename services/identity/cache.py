@@ -6,7 +6,7 @@ The cache may lag behind etcd, so a transaction verifies every decision based on
 """
 
 from collections import Counter
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Iterator
 from copy import copy
 from itertools import chain
 from typing import Any, Final, Self
@@ -22,12 +22,15 @@ from cilia.contracts.node_addresses import API_SERVICE, AddressLabels, Criterion
 from cilia.contracts.node_labels import NodeLabels
 from cilia.contracts.service_parts import read_part
 from cilia.contracts.tables import (
+    ADDRESSES,
     IDENTITIES,
     PREFIXES,
     Endpoint,
     EndpointKey,
     IdentityRow,
     Node,
+    PodAddresses,
+    PodKey,
     PolicyObject,
     PrefixRow,
 )
@@ -109,6 +112,7 @@ class IdentityCache:
         """Discard all state before a full reload from etcd."""
         self.history.reset()
         self.criteria = PodCriteria(self._keys, self.criteria.rules)
+        self._twins: dict[EndpointKey, Identity] = {}
         self.stale: set[NodeName] = set()
         """The nodes whose agents send no heartbeats."""
         self.endpoints = EndpointIndex(self.history)
@@ -251,7 +255,8 @@ class IdentityCache:
         """Apply the deletion of an etcd key, and return the resulting row changes."""
         keys = self._keys
         if key.startswith(keys.endpoints):
-            return self.endpoints.delete(_endpoint_key(key.removeprefix(keys.endpoints)))
+            pod = _endpoint_key(key.removeprefix(keys.endpoints))
+            return *self.endpoints.delete(pod), *self._twin_changes(pod, None, Revision(0))
         if key.startswith(keys.identities):
             return self._delete_identity(Identity(int(key.removeprefix(keys.identities))))
         if key.startswith(keys.identity_refs):
@@ -286,7 +291,19 @@ class IdentityCache:
     def _put_endpoint(self, row: Endpoint, revision: Revision) -> tuple[Change, ...]:
         changes = self.endpoints.put(row, revision)
         self._notify_pods(row)
-        return changes
+        return *changes, *self._twin_changes(EndpointKey(row.node, row.id), row, revision)
+
+    def _twin_changes(self, key: EndpointKey, row: Endpoint | None, revision: Revision) -> Iterator[Change]:
+        """List a moving pod's addresses under its twin identity too, with a weaker claim.
+
+        Shards have no order, so a node could otherwise lack the addresses for a moment.
+        """
+        if (previous := self._twins.pop(key, None)) and not (row and row.identity == previous):
+            yield RowChange(ADDRESSES, PodKey(previous, key.node, key.id), None)
+        if row and row.twin_identity not in (0, row.identity):
+            self._twins[key] = row.twin_identity
+            claim = PodAddresses(row.ipv4, row.ipv6, Revision(revision - 1))
+            yield RowChange(ADDRESSES, PodKey(row.twin_identity, key.node, key.id), claim)
 
     def _notify_pods(self, row: Endpoint | None = None) -> None:
         if self.on_pod_change:

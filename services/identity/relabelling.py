@@ -27,6 +27,7 @@ from msgspec.structs import replace
 from cilia.bus import Bus
 from cilia.contracts.agent import AGENT_ENDPOINT_GET, AGENT_ENDPOINT_REPUBLISH, EndpointReference
 from cilia.contracts.ids import Identity, NodeName, Revision
+from cilia.contracts.keys import Keys
 from cilia.contracts.labels import canonical, from_canonical, named_port_labels, parse_labels
 from cilia.contracts.mesh import cluster_of
 from cilia.contracts.pod_criteria import (
@@ -42,8 +43,9 @@ from cilia.contracts.tables import Endpoint
 from cilia.runtime.concurrency.notify import Wakeup
 from cilia.runtime.concurrency.time_slice import TimeSlice
 from cilia.runtime.errors import Refused, Unavailable
-from cilia.store.kvstore import Txn, delete, put, unchanged
+from cilia.store.kvstore import Etcd, Txn, delete, put, unchanged
 from cilia.store.replica.barrier import Barrier
+from cilia.store.replica.relabelling import read_relabelling
 from services.identity.allocator import Allocator
 from services.identity.labeller import Labeller, given_labels, omitted_labels
 
@@ -294,6 +296,16 @@ class Relabeller:
             if now - since > self._linger_seconds:
                 key = counted_keys(self._keys) + str(criterion)
                 await self._etcd.txn(Txn((unchanged(key, revision),), (delete(key),)))
+
+
+async def store_rules(etcd: Etcd, keys: Keys, rules: tuple[str, ...]) -> None:
+    """Record changed label rules before this replica uses them, because it may not lead yet."""
+    key = relabelling_key(keys)
+    try:
+        if (record := await read_relabelling(etcd, keys)).rules != rules:
+            await etcd.txn(Txn((), (put(key, msgspec.json.encode(replace(record, rules=rules))),)))
+    except Unavailable as error:
+        log.warning("failed to record the setting 'labels' in etcd, so the leader will: %s", error)
 
 
 async def hold_criteria(allocator: Allocator, criteria: Iterable[PodCriterion]) -> Revision:

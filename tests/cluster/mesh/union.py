@@ -135,7 +135,8 @@ def _ours(remote: View, row: Node) -> Node:
 def _endpoints_of(remote: View) -> Iterator[tuple[str, Endpoint]]:
     for key, row in remote.endpoints(remote.keys.endpoints).items():
         if row.namespace == EXPORTED:
-            yield f"{remote.name}/{key}", replace(row, node=f"{remote.name}/{row.node}")
+            keys = row.omitted_labels and tuple(each.partition("=")[0] for each in row.omitted_labels)
+            yield f"{remote.name}/{key}", replace(row, node=f"{remote.name}/{row.node}", omitted_labels=keys)
 
 
 def _identities_of(remote: View) -> Iterator[tuple[int, Labels]]:

@@ -13,11 +13,12 @@ from cilia.contracts.labels import security_labels
 from cilia.contracts.messages import Empty
 from cilia.contracts.pod_criteria import ANY_CRITERION, PendingPods, PodCriterion, PodCriterionKind
 from cilia.contracts.realisation import Realised, WaitKnown
-from cilia.contracts.tables import Endpoint, Node
+from cilia.contracts.tables import ADDRESSES, Endpoint, Node
 from cilia.runtime.concurrency.deadline import use_deadline
 from cilia.runtime.errors import Refused, Unavailable
 from cilia.store.replica.relabelling import read_relabelling, relabel_pods
-from services.identity.relabelling import OVERDUE_SECONDS, Relabeller
+from services.identity.cache import IdentityCache
+from services.identity.relabelling import OVERDUE_SECONDS, Relabeller, store_rules
 from services.identity.requests import Requests
 from tests.fakes.clock import end, in_fake_time, now, settle
 from tests.fakes.etcd import FakeEtcd
@@ -209,3 +210,30 @@ async def test_criteria_that_are_too_many_to_list_are_all_pending(monkeypatch):
         with pytest.raises(Refused, match=f"pods on n2 do not include the label {POD_NAME}"):
             await cluster.prepare(seconds=5)
         assert [*await cluster.pending()] == [ANY_CRITERION]
+
+
+def test_moving_pod_has_its_address_under_both_identities_and_its_own_claim_wins():
+    cache, key, table = IdentityCache(KEYS), KEYS.endpoint("n1", 1), {}
+
+    def claims_after(changes):
+        table.update((each.key.identity, each.row) for each in changes if each.table is ADDRESSES)
+        return {identity: row.since for identity, row in table.items() if row}
+
+    def write(revision, identity, twin):
+        row = Endpoint("n1", 1, identity, "10.0.1.2", twin_identity=twin)
+        return claims_after(cache.put(key, msgspec.json.encode(row), revision))
+
+    assert write(10, 300, 301) == {300: 10, 301: 9}
+    assert write(20, 301, 300) == {300: 19, 301: 20}
+    assert write(30, 301, 0) == {301: 30}
+    write(40, 301, 302)
+    assert claims_after(cache.delete(key)) == {}
+
+
+@in_fake_time
+async def test_replica_records_changed_rules_before_it_leads():
+    etcd = FakeEtcd()
+    await store_rules(etcd, KEYS, ())
+    assert etcd.keys() == []
+    await store_rules(etcd, KEYS, ("app",))
+    assert (await read_relabelling(etcd, KEYS)).rules == ("app",)
