@@ -231,6 +231,8 @@ class PeerAddresses:
                     await self._entries.put_pods(change.upserts)
                     self._table.release_rows(change, _RELEASED)
                 if change.removes:
+                    if identity not in self._interest:  # the next policy must not find the pod here
+                        self._remove_departed(change.removes)
                     self._left.put(change.removes)
                     self._left_at = max(self._left_at, change.sequence)
                 any_asked |= self._states.get(identity) is SubscriptionState.ASKED

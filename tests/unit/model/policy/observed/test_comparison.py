@@ -177,3 +177,17 @@ def test_policy_rule_last_hit_before_report_window_is_listed_as_unused(flows: st
     done = run("unused", "--flows", flows, "--policies", now, "--since", "3000-01-01")
     assert "2 of 2 rules unused" in done.stderr
     assert run("unused", "--flows", flows, "--policies", now, "--since", "yesterday").returncode == 2
+
+
+def test_policy_diff_finds_the_pods_that_a_selector_on_an_omitted_label_denies(tmp_path: Path) -> None:
+    index = "apps.kubernetes.io/pod-index"
+    source = {**WEB, "omitted_labels": [[f"k8s:{index}=0"], [f"k8s:{index}=1"]]}
+    record = write_flows(tmp_path / "flows.json", [flow(source, DB, "80/TCP")])
+    for values, notes in (
+        (["0", "1"], []),
+        (["0"], [f"denied only for some pods, such as k8s:{index}=1"]),
+        (["2"], [""]),
+    ):
+        peer = {"matchExpressions": [{"key": index, "operator": "In", "values": values}]}
+        new = write(tmp_path / "new.yaml", policy("db", ingress("db", {"fromEndpoints": [peer]})))
+        assert [each["uncertainty"] for each in diff("--flows", record, "-f", new)[1]["newly_denied"]] == notes
