@@ -280,7 +280,7 @@ class Config(Struct, frozen=True, kw_only=True):
     on ``host_server_ports``. If empty, the subnets of the node's addresses count if they are
     private.
     """
-    host_server_ports: tuple[int, ...] = (2379, 2380, 4222, 6222)
+    host_server_ports: tuple[int, ...] = (2379, 2380, 4222, 4225, 6222)
     """TCP ports of etcd, NATS and the issuer, including those between their members. No host policy
     can deny them within the cluster.
     """

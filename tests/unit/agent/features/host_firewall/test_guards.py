@@ -69,6 +69,7 @@ async def test_servers_are_guarded_between_members_but_not_for_pods_or_the_world
         "to 10.1.0.1 tcp 4222, from 10.2.0.1 tcp 2380, from nodes tcp 6222, from 10.9.0.7 tcp 22, to local-pods tcp 1",
         "from pods tcp 2379, from 192.0.2.1 tcp 4222, from nodes tcp 22, from 10.9.0.7 tcp 2379, to pods tcp 1",
     )
+    node.check("to 10.1.0.1 tcp 4225", "from pods tcp 4225")
 
 
 def test_new_node_may_join_from_a_private_subnet_or_from_the_join_networks() -> None:
