@@ -45,6 +45,7 @@ def test_node_list_is_sorted_by_name(cluster: FakeCluster) -> None:
         "has_egress_gateway": False,
         "runs_cilium": False,
         "cilium_routers": [],
+        "keeps_pod_addresses": False,
         "stale_since": None,
         "stale_since_ns": 0,
     }

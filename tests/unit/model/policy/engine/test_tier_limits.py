@@ -200,9 +200,12 @@ def test_admin_denial_of_everything_does_not_apply_to_the_host_network():
 
 
 @pytest.mark.parametrize("split", [0, 10, 19])
-def test_one_split_identity_among_many_in_a_network_is_reported(split):
+def test_network_accepts_only_its_own_pods_among_those_with_equal_labels(split):
     many = [
         {"name": f"p{each}", "labels": {"app": f"a{each}"}, "addresses": [f"10.1.0.{each + 1}"]} for each in range(20)
     ]
     many.append(many[split] | {"name": "outside", "addresses": ["10.1.1.1"]})
-    assert "only some pods" in warnings(build(cluster_policy("a", network("Accept", "10.1.0.0/24")), pods=many))
+    world = build(cluster_policy("a", network("Accept", "10.1.0.0/24"), egress("Deny", ALL_PODS)), pods=many)
+    client, servers = world.find("p1"), map(world.find, (f"p{split}", "outside"))
+    assert [world.evaluate(client, each, protocol=6, port=80).allowed for each in servers] == [True, False]
+    assert not warnings(world)
