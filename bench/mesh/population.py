@@ -14,7 +14,7 @@ from msgspec.json import encode
 from msgspec.structs import replace
 
 from bench.scale.population import Growth, SimulatedPod, Size, pods_of
-from bench.scale.rows import Rows, block_of, endpoint_row, node_row
+from bench.scale.rows import Rows, block_of, node_row, stored_row
 from cilia.contracts.identities import Numbering
 from cilia.contracts.ids import EndpointId, Identity
 from cilia.contracts.keys import ExportKeys
@@ -87,7 +87,7 @@ class Population:
 
     def endpoint(self, pod: SimulatedPod) -> Row:
         """Return the row of a pod."""
-        row = endpoint_row(pod)
+        row = stored_row(pod)
         return f"{self.keys.endpoints}{row.node}/{row.id}", encode(row)
 
     def changes(self) -> Iterator[tuple[str, bytes | None]]:

@@ -43,8 +43,14 @@ def address_of(pod: SimulatedPod) -> str:
 
 
 def endpoint_row(pod: SimulatedPod) -> Endpoint:
-    """Return a pod's row."""
-    return Endpoint(node_name(pod.node), pod.id, pod.identity, address_of(pod), namespace=pod.namespace, name=pod.name)
+    """Return a pod's row, as its agent sends it."""
+    place = node_name(pod.node), pod.id, pod.identity, address_of(pod)
+    return Endpoint(*place, namespace=pod.namespace, name=pod.name, probe_ports=())
+
+
+def stored_row(pod: SimulatedPod) -> Endpoint:
+    """Return a pod's row, as the identity component stores it."""
+    return msgspec.structs.replace(endpoint_row(pod), omitted_labels=())
 
 
 def rows_of_node(keys: Keys, number: int) -> Rows:
@@ -65,5 +71,5 @@ def rows_of_pods(keys: Keys, pods: Iterable[SimulatedPod]) -> Rows:
             labels = canonical(pod.labels)
             yield keys.identity(pod.identity), labels.encode()
             yield keys.identity_value(labels), str(pod.identity).encode()
-        row = msgspec.structs.replace(endpoint_row(pod), omitted_labels=())
+        row = stored_row(pod)
         yield keys.endpoint(row.node, row.id), msgspec.json.encode(row)

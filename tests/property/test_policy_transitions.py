@@ -9,9 +9,9 @@ import pytest
 from cilia.abi.enums import TierBits
 from cilia.contracts.identities import Reserved
 from cilia.contracts.ids import Identity
-from cilia.model.policy.engine.access import Limits, PeerTables, covering
+from cilia.model.entries.access import Limits, PeerTables, covering
+from cilia.model.entries.kept_denials import OTHER_PODS, PolicyChange
 from cilia.model.policy.engine.events import PolicyPut, PolicyRemoved
-from cilia.model.policy.engine.kept_denials import OTHER_PODS, PolicyChange
 from cilia.model.policy.engine.selectors import selects
 from cilia.model.policy.engine.shifts import Shift
 from cilia.model.policy.engine.verdict import StateLookup

@@ -13,7 +13,7 @@ from typing import Final
 from cilia.contracts.ids import Identity, NodeName, Revision
 from cilia.contracts.realisation import Grants, LaggingPeers, PeerLimits, WaitKnown
 from cilia.contracts.shared_rules import SHARED_RULES
-from cilia.model.policy.engine.access import ALL_PORTS, Limits, PeerTables
+from cilia.model.entries.access import ALL_PORTS, Limits, PeerTables
 from cilia.runtime.concurrency.time_slice import run_sliced
 from services.policy.resolution.informer import PolicyInformer
 

@@ -25,8 +25,8 @@ from cilia.contracts.ids import Identity, NodeName, Revision
 from cilia.contracts.layer7 import Layer7, Unmatched
 from cilia.contracts.realisation import POLICY_KNOWN, Grants, LaggingPeers, Postponed, WaitKnown
 from cilia.contracts.tables import NO_NAMES, PolicyEntry, SubjectKey
-from cilia.model.policy.engine.access import Limits
-from cilia.model.policy.engine.kept_denials import OTHER_PODS, PeerLimits, PolicyChange
+from cilia.model.entries.access import Limits
+from cilia.model.entries.kept_denials import OTHER_PODS, PeerLimits, PolicyChange
 from cilia.runtime.concurrency.notify import Signal, Wakeup, finishes_within
 from cilia.runtime.errors import Refused, Unavailable
 from cilia.runtime.text.lists import join_few

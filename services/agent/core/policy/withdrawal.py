@@ -12,7 +12,7 @@ from cilia.abi.enums import PolicyPrecedence
 from cilia.contracts.ids import Identity
 from cilia.contracts.shared_sets import SHARED_SET
 from cilia.contracts.tables import BY_NAME, EVERY_POD, NETWORK_MARK, UNKNOWN_PODS, PolicyEntry, PolicyKey
-from cilia.model.policy.engine.access import ALL_PORTS, NO_TABLE, WILDCARD, Cell, Limits, PeerTables, gives_verdict
+from cilia.model.entries.access import ALL_PORTS, NO_TABLE, WILDCARD, Cell, Limits, PeerTables, gives_verdict
 from services.agent.core.policy.instructions import Entries
 
 IsPartOf = Callable[[PolicyEntry, PolicyEntry], bool]

@@ -13,7 +13,7 @@ from cilia.abi.enums import PolicyPrecedence, TierBits
 from cilia.contracts.identities import is_any_pod
 from cilia.contracts.ids import Identity
 from cilia.contracts.tables import EVERY_POD, FIRST_PEER_SET, PolicyEntry, PolicyKey
-from cilia.model.policy.engine.access import ALL_PORTS, Cell, Limits, PeerTables, Table, covering
+from cilia.model.entries.access import ALL_PORTS, Cell, Limits, PeerTables, Table, covering
 
 Entries = Mapping[PolicyKey, PolicyEntry]
 PeerLimits = Mapping[Cell, Limits]

@@ -1,6 +1,6 @@
 """Reads from a subject's policy map entries what each peer may do, on all ports at once.
 
-:mod:`.verdict` decides one packet. This module serves comparisons of two policies. It divides the
+This module serves comparisons of two policies, and not the verdict of one packet. It divides the
 ports into *cells*, the matches that occur in either policy. A cell stands for its ports that no
 narrower cell has, so each policy has one verdict for it.
 
