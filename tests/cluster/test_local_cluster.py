@@ -76,7 +76,7 @@ def test_local_cluster_starts_healthy_and_is_removed_completely(name: str) -> No
     services = {f"service/{service}-{replica}" for service in SERVICES for replica in (1, 2)}
     assert load_state(name).credentials, "with TLS, unless told --insecure"
     assert states == dict.fromkeys(
-        {"etcd", "nats", "agent/node1", "agent/node2", "service/hubble-1"} | services, "healthy"
+        {"etcd", "nats", "issuer", "agent/node1", "agent/node2", "service/hubble-1"} | services, "healthy"
     )
     assert cilia("cluster", "down", "--name", name).returncode == 0
     assert traces_of(name) == {}

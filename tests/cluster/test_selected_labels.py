@@ -19,6 +19,7 @@ from tests.cluster.convergence import converge
 
 pytestmark = [pytest.mark.cluster, pytest.mark.timeout(300)]
 
+ALTERS_CLUSTER = True  # the labels and the prefixes of its policies outlast them by minutes
 CLUSTER_CONFIGS = in_both_modes(Configuration(nodes=2))
 POD_NAME, INDEX = "statefulset.kubernetes.io/pod-name", "apps.kubernetes.io/pod-index"
 IDENTITY = "service/identity-1"

@@ -72,11 +72,9 @@ async def test_pod_to_pod_traffic_is_not_masqueraded(peers: Peers, family: str) 
 
 
 @FAMILIES
-async def test_remote_node_sees_node_ip_with_overlay_and_pod_ip_with_native_routing(
-    shared: LocalCluster, peers: Peers, family: str
-) -> None:
+async def test_remote_node_sees_pod_ip(peers: Peers, family: str) -> None:
     address, _ = await peer_seen_by(peers.remote_host, peers.client, of(peers.remote_host, family))
-    assert address == of(peers.client if is_native(shared) else peers.host, family)
+    assert address == of(peers.client, family)
 
 
 @FAMILIES
