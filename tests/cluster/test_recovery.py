@@ -135,9 +135,32 @@ async def test_encrypted_nodes_keep_policy_after_etcd_loss_until_policy_files_ar
     assert (await shop.cilia("status", "--wait")).returncode == 0
 
 
+async def test_applied_services_serve_after_etcd_loss_until_all_are_applied_again(
+    cluster: LocalCluster, policies: Policies, tmp_path: Path
+) -> None:
+    shop, ports = Shop(cluster, policies), [{"port": PORT}]
+    addresses = {"first": "10.96.0.81", "second": "10.96.0.82"}
+    (tmp_path / "policies.yaml").write_text(shop.policies)
+    for name, address in addresses.items():
+        body = manifests.service(name, type=None, ipFamilyPolicy=None, ports=ports, clusterIP=address)
+        (tmp_path / f"{name}.yaml").write_text(yaml.safe_dump(body))
+    assert (await shop.cilia("apply", "-f", str(tmp_path), "--wait")).returncode == 0
+    async with shop.protected(*addresses.values()):
+        await asyncio.to_thread(shop.while_stopped, shop.empty_etcd, "agent/node2")
+        await wait_until(lambda: shop.shows("applied-services"))
+        for name in ("policies", "second"):
+            assert (await shop.cilia("apply", "-f", str(tmp_path / f"{name}.yaml"))).returncode == 0
+        await wait_until(lambda: shop.shows("Service (1 of 2)"))
+        assert (await shop.cilia("status", "--wait", "--timeout", "5")).returncode
+        assert (await shop.cilia("apply", "-f", str(tmp_path / "first.yaml"))).returncode == 0
+        await shop.settle()
+    assert (await shop.cilia("delete", "-f", str(tmp_path))).returncode == 0
+
+
 async def test_nodes_keep_policy_after_etcd_loss_until_api_server_resync(
     cluster: LocalCluster, policies: Policies, tmp_path: Path
 ) -> None:
+    """It comes last, because every later recovery of this cluster would wait for Kubernetes."""
     shop = Shop(cluster, policies)
     settings = {"CILIA_CLUSTER": cluster.layout.name, "CILIA_NATS_URLS": cluster.state.nats}
     settings |= {"CILIA_ETCD_ENDPOINTS": cluster.layout.etcd, "CILIA_API_KUBECONFIG": str(tmp_path / "kubeconfig")}
@@ -166,25 +189,3 @@ async def test_nodes_keep_policy_after_etcd_loss_until_api_server_resync(
                 for key in api.all(kind):
                     api.delete(kind, key)
             await wait_until(lambda: shop.shows("0 stored"))
-
-
-async def test_applied_services_serve_after_etcd_loss_until_all_are_applied_again(
-    cluster: LocalCluster, policies: Policies, tmp_path: Path
-) -> None:
-    shop, ports = Shop(cluster, policies), [{"port": PORT}]
-    addresses = {"first": "10.96.0.81", "second": "10.96.0.82"}
-    (tmp_path / "policies.yaml").write_text(shop.policies)
-    for name, address in addresses.items():
-        body = manifests.service(name, type=None, ipFamilyPolicy=None, ports=ports, clusterIP=address)
-        (tmp_path / f"{name}.yaml").write_text(yaml.safe_dump(body))
-    assert (await shop.cilia("apply", "-f", str(tmp_path), "--wait")).returncode == 0
-    async with shop.protected(*addresses.values()):
-        await asyncio.to_thread(shop.while_stopped, shop.empty_etcd, "agent/node2")
-        await wait_until(lambda: shop.shows("applied-services"))
-        for name in ("policies", "second"):
-            assert (await shop.cilia("apply", "-f", str(tmp_path / f"{name}.yaml"))).returncode == 0
-        await wait_until(lambda: shop.shows("Service (1 of 2)"))
-        assert (await shop.cilia("status", "--wait", "--timeout", "5")).returncode
-        assert (await shop.cilia("apply", "-f", str(tmp_path / "first.yaml"))).returncode == 0
-        await shop.settle()
-    assert (await shop.cilia("delete", "-f", str(tmp_path))).returncode == 0
