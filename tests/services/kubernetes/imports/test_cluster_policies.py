@@ -5,7 +5,9 @@ from unittest.mock import AsyncMock
 import pytest
 from aiohttp import web
 
+from cilia.contracts.keys import Keys
 from cilia.contracts.messages import Empty
+from cilia.contracts.pod_criteria import counted_keys
 from cilia.contracts.replicas import ReplicaStatus
 from cilia.store.replica import editions
 from laboratory.cluster_policies import ALL_PODS, KIND, cluster_policy, egress, ingress, pods
@@ -67,15 +69,13 @@ async def test_policy_stays_while_its_crd_has_an_unknown_version_and_goes_with_t
         await wait_until(lambda: rig.allows("shop/web", "shop/db"))
 
 
-async def test_address_of_one_pod_of_an_identity_is_reported_in_the_status(rig):
+async def test_address_of_one_pod_of_an_identity_is_accepted_and_counts_in_identities(rig):
     await rig.place("n1")
     await rig.place("n2", host=2)
     rig.api.apply(cluster_policy("guard", egress("Accept", {"networks": ["10.0.0.1/32"]}), subject=pods("web")))
     async with rig.stage.inside("identity"), rig.watcher():
-        assert (
-            "10.0.0.1/32 contains only some pods"
-            in (await rig.wait_reason("Valid", "Accepted", "guard", KIND))["message"]
-        )
+        assert (await rig.wait_reason("Valid", "Accepted", "guard", KIND))["message"] == "accepted"
+        assert await rig.stage.kvstore.get(counted_keys(Keys(rig.stage.cluster)) + "network//10.0.0.1/32")
 
 
 async def test_domain_names_keep_the_external_ip_of_a_dns_service_for_outside_clients(rig):
