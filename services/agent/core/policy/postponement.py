@@ -195,8 +195,8 @@ class Postponements:
 def _as_rows(old: Entries, new: Entries) -> Entries:
     """Return the kernel's entries, with rows in place of the rules that may admit no pod.
 
-    The kernel does not tell whether HTTP rules beside ``toFQDNs`` apply to pods too. They are taken
-    to be the new rules, or else to apply to no pod.
+    The map does not record whether the HTTP rules of a ``toFQDNs`` entry also apply to pods. This
+    function assumes the new policy's rules for that entry, or else that no pod passes.
     """
     rows = dict(old)
     for key, entry in old.items():
