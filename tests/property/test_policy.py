@@ -2,6 +2,8 @@
 changes.
 """
 
+from dataclasses import replace
+
 import pytest
 from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
@@ -203,9 +205,9 @@ class World:
                 self.identities[identity] = event
             case IdentityRemoved(identity):
                 self.identities.pop(identity, None)
-            case EndpointsChanged(identity, added, ports, removed):
+            case EndpointsChanged(identity=identity, added=added, removed=removed):
                 held = self.endpoints[identity].added if identity in self.endpoints else frozenset()
-                self.endpoints[identity] = EndpointsChanged(identity, held - removed | added, ports)
+                self.endpoints[identity] = replace(event, added=held - removed | added, removed=frozenset())
             case ModeSet():
                 self.mode = event
 
