@@ -73,7 +73,7 @@ def _start_without_agents(files: Path) -> LocalCluster:
             self.restart_gently(["etcd", "nats"], progress)
             if has_tls:
                 processes.authorize_etcd(self.layout)
-            self.restart_gently([name for name in wanted if name.startswith("service/")], progress)
+            self.restart_gently([name for name in wanted if name.startswith(("service/", "issuer"))], progress)
 
     hubble = hubble_with_history(TODAY.cluster) | {"history-hours": "100000"}
     return Restored.up(TODAY.cluster, nodes=len(NODES), secure=has_tls, can_mesh=has_tls, hubble=hubble)
