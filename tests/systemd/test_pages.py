@@ -60,7 +60,7 @@ def test_systemd_cluster_drops_no_packet_when_one_machine_fails(site, lost):
     site.set_link(lost, "down")  # first, so that no peer sees a connection close
     began = time.monotonic()
     try:
-        site.run(lost, "systemctl kill --signal=STOP 'cilia*'")
+        site.run(lost, "systemctl kill --signal=STOP 'cilia*.service'")
         site.retry("admin", f"timeout 15 {POLICY % lost}")  # the first request may go to the lost machine
         print(f"a policy was enforced {time.monotonic() - began:.0f} s after the loss of {lost}")
         site.retry("admin", "cilia connectivity test")
@@ -68,7 +68,7 @@ def test_systemd_cluster_drops_no_packet_when_one_machine_fails(site, lost):
         assert status.startswith("DEGRADED"), status
         assert "2 of 3 members" in status
     finally:
-        site.run(lost, "systemctl kill --signal=KILL 'cilia*'")
+        site.run(lost, "systemctl kill --signal=KILL 'cilia*.service'")
         site.set_link(lost, "up")
     site.run("admin", HEALTHY)
     replies = [*map(int, re.findall(r"icmp_seq=(\d+) ttl", site.run("node1", f"kill {pid}cat /run/ping")))]

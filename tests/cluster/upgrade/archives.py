@@ -21,6 +21,7 @@ from cilia.cli.localcluster.state import StartedProcess
 from laboratory.faults.etcd_backups import PEER, data_directory
 from laboratory.programs.former_tree import ROOT
 from tests.cluster.upgrade.releases import NODES, Release
+from tests.cluster.upgrade.stored import with_added_fields
 from tests.cluster.upgrade.whole import Scenario
 
 ARCHIVES: Final = Path(__file__).with_name("data")
@@ -38,7 +39,7 @@ def run_archive(archive: Path) -> list[str]:
         cluster = _start_without_agents(files)
     try:
         scenario = Scenario(TODAY, cluster)
-        scenario.before, scenario.stored_at = recorded["inventory"], recorded["time"]
+        scenario.before, scenario.stored_at = with_added_fields(recorded["inventory"], TODAY.cluster), recorded["time"]
         problems = scenario.check_stored("before the agents start")
         for name in AGENTS:
             cluster.start(name)

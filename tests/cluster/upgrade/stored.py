@@ -95,13 +95,26 @@ def _without_additions(before: object, after: object) -> object:
     return after
 
 
+def with_added_fields(recorded: Inventory, cluster: str) -> Inventory:
+    """Return a release's inventory, with the defaults of the fields that rows have gained since."""
+    values = dict(recorded["etcd"])
+    for prefix, kind in _row_types(Keys(cluster)).items():
+        rows = {key: msgspec.convert(value, kind) for key, value in values.items() if key.startswith(prefix)}
+        values |= msgspec.json.decode(msgspec.json.encode(rows))
+    return {**recorded, "etcd": values}
+
+
+def _row_types(keys: Keys) -> dict[str, type]:
+    return {keys.pools: Pool, keys.blocks: Block, keys.endpoints: Endpoint}
+
+
 def _lasting_keys(cluster: LocalCluster) -> dict[str, object]:
     """Return the values that an upgrade must not change, and when each node was registered."""
     keys, records = Keys(cluster.layout.name), read_keys(cluster)
     lasting = (keys.identities, keys.policies, keys.services, keys.policy_revisions, keys.service_revisions)
     found: dict[str, object] = {key: each["value"] for key, each in records.items() if key.startswith(lasting)}
     # A restore writes these rows again, with the defaults of the fields that were added since.
-    for prefix, kind in ((keys.pools, Pool), (keys.blocks, Block), (keys.endpoints, Endpoint)):
+    for prefix, kind in _row_types(keys).items():
         values = {key: b64decode(each["value"]) for key, each in records.items() if key.startswith(prefix)}
         found |= {key: msgspec.json.decode(value, type=kind) for key, value in values.items()}
     found |= {key: each["create_revision"] for key, each in records.items() if key.startswith(keys.nodes)}
