@@ -10,8 +10,8 @@ from typing import Final
 from cilia.contracts.installation import RENEWAL_PATH
 from cilia.runtime.errors import Unavailable
 from cilia.runtime.net.tls import CA_FILE, CERTIFICATE
-from cilia.runtime.pki.directory import MEMBERS_PREFIX, replace_certificate
 from cilia.runtime.pki.errors import NotRenewed
+from cilia.runtime.pki.files import MEMBERS_PREFIX, replace_certificate
 from cilia.runtime.pki.renewal import choose_newer, holder_of
 
 REQUEST_SECONDS: Final = 5.0

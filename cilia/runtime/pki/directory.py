@@ -46,7 +46,6 @@ from cilia.runtime.pki.authority import (
     CertInfo,
     IssuedCert,
     expiry,
-    extend,
     issue,
     key_id,
     make_authority,
@@ -58,13 +57,11 @@ from cilia.runtime.pki.authority import (
 from cilia.runtime.pki.errors import (
     AuthorityExpired,
     BadPrincipal,
-    DamagedCertificate,
     NoAuthority,
-    NotRenewed,
     NotRevocable,
     WrongPhase,
 )
-from cilia.runtime.pki.renewal import RENEW_BEFORE, holder_of, is_due, is_same_holder
+from cilia.runtime.pki.files import MEMBERS_PREFIX, read_holders, write_private
 from cilia.runtime.pki.sealing import KEY_HOLDERS, SECRETS_KEY, make_key, read_keys
 
 BASE_PRINCIPALS: Final = tuple(Principal(role) for role in (*SERVERS, *ELECTED, Role.HUBBLE, Role.KEEPER))
@@ -75,7 +72,6 @@ _CRL_SERVERS: Final = (Role.HUBBLE, Role.MESH, Role.ETCD)
 NATS_CONFIG: Final = "nats.conf"
 CRL_FILE: Final = "revoked.crl"
 FORMAT_FILE: Final = "format"
-MEMBERS_PREFIX: Final = "peers-"
 HANDSHAKE_SECONDS: Final = 10
 LOOPBACK_HOSTS: Final = ("127.0.0.1", "localhost")
 """NATS's certificate always has these names, for clients of a published or forwarded port."""
@@ -111,7 +107,7 @@ class PkiDirectory:
             self.path / "authority" / phase for phase in ("current", "next", "former")
         )
         self._issued = self.path / "authority" / "issued"
-        self._peers = self.path / "authority" / "peers"
+        self.peers_path = self.path / "authority" / "peers"
         self._members = self.path / "authority" / "members"
         self._format = self.path / "authority" / FORMAT_FILE
         self._is_locked = False
@@ -153,7 +149,7 @@ class PkiDirectory:
         Raises:
             DamagedCertificate: A certificate file is invalid.
         """
-        return _read_certs(self.path)
+        return read_holders(self.path)
 
     def authorities(self) -> dict[str, datetime]:
         """Return the expiry time of each authority: ``current``, ``next`` and ``former``."""
@@ -197,7 +193,7 @@ class PkiDirectory:
             self._write_trust_bundles((principal,))
             if principal.role in SERVERS and principal in wanted:
                 self._issue_for_members(principal, reached, now)
-            _write(self.of(principal), {KEY: issued.key, CERTIFICATE: issued.certificate})
+            write_private(self.of(principal), {KEY: issued.key, CERTIFICATE: issued.certificate})
         self._write_permissions()
 
     def _issue_for_members(self, server: Principal, hosts: Sequence[str], now: datetime) -> None:
@@ -212,7 +208,7 @@ class PkiDirectory:
         authority = self._read_authority(now, place)
         issued = issue(authority, server, hosts, now, is_peer=True)
         files = {CA_FILE: authority.certificate, KEY: issued.key, CERTIFICATE: issued.certificate}
-        _write(self.of(server), {MEMBERS_PREFIX + name: data for name, data in files.items()})
+        write_private(self.of(server), {MEMBERS_PREFIX + name: data for name, data in files.items()})
 
     @_exclusive
     def rotate(self, now: datetime) -> list[Principal]:
@@ -221,64 +217,17 @@ class PkiDirectory:
         self.issue(principals, (), now)
         return principals
 
-    @_exclusive
-    def renew(self, now: datetime, report: Callable[[str], None]) -> list[Principal]:
-        """Renew the certificates that are due, for the same keys. Return their principals.
-
-        A failure is passed to ``report``, and does not hold up the other certificates.
-
-        Raises:
-            NoAuthority: The directory has no certificate authority.
-        """
-        if not self.has_authority:
-            raise NoAuthority(self.path)
-        renewed = []
-        for place in sorted((*self.path.glob("*/"), *self._peers.glob("*/"))):
-            for file in _certificates_in(place):
-                try:
-                    if principal := self._renew_file(file, now):
-                        renewed.append(principal)
-                except (NotRenewed, OSError) as error:
-                    report(f"failed to renew {file}: {error}")
-        return list(dict.fromkeys(renewed))
-
-    @_exclusive
-    def renew_shown(self, shown: bytes, now: datetime) -> bytes:
-        """Return the newest certificate for the name and key of ``shown``, renewed if it was due.
-
-        Only the key that a principal got last is renewed. Revoking a name, or issuing it a new key,
-        therefore also ends the renewal of all its earlier certificates.
-
-        Raises:
-            NotRenewed: The directory has no certificate for this name and key.
-        """
-        if (holder := holder_of(shown)) is None:
-            raise NotRenewed("the request is not a certificate issued by 'cilia pki'")
-        name, is_peer = holder.principal, holder.principal.role is Role.PEER
-        for file in _certificates_in(self._peers / str(name) if is_peer else self.of(name)):
-            if is_same_holder(shown, file.read_bytes()):
-                self._renew_file(file, now)
-                return file.read_bytes()
-        advice = "run 'cilia mesh rotate'" if is_peer else f"copy {self.of(name)} to its machines, if it is still valid"
-        raise NotRenewed(f"this certificate of {name} was revoked or replaced; {advice}")
-
-    def _renew_file(self, file: Path, now: datetime) -> Principal | None:
-        """Renew a certificate with the authority that signed it. Return None if it is not due."""
-        if (holder := holder_of(file.read_bytes())) is None:
-            raise NotRenewed("it is not a certificate issued by 'cilia pki'")
-        if holder.expires >= now + RENEW_BEFORE:
-            return None
+    def find_signer(self, holder: CertInfo) -> IssuedCert | None:
+        """Return the authority that signed a certificate, or None if it was retired."""
         for place in (self._current, self._next, self._previous, self._members / holder.principal.role):
             if (place / KEY).exists() and key_id(signer := (place / CERTIFICATE).read_bytes()) == holder.authority:
-                if not is_due(holder, signer, now):
-                    return None
-                if expiry(signer) > now:
-                    renewed = extend(self._read_authority(now, place), file.read_bytes(), now)
-                    self._record_serial(holder.principal, read_certificate(renewed).serial)
-                    sync_files([self._issued])
-                    replace_certificate(file, renewed)
-                    return holder.principal
-        raise NotRenewed(f"the CA that signed the certificate of {holder.principal} has expired or was replaced")
+                return IssuedCert(signer, (place / KEY).read_bytes())
+        return None
+
+    def record_renewal(self, renewed: CertInfo) -> None:
+        """Record the serial number of a renewed certificate durably."""
+        self._record_serial(renewed.principal, renewed.serial)
+        sync_files([self._issued])
 
     @_exclusive
     def revoke(self, principals: Iterable[Principal], now: datetime) -> None:
@@ -307,7 +256,7 @@ class PkiDirectory:
         are_peers = all(principal.role is Role.PEER for principal in wanted)
         self._revoke(serials, (Role.MESH,) if are_peers else _CRL_SERVERS, now)  # a new list restarts etcd
         for principal in wanted:
-            shutil.rmtree(self._peers / str(principal), ignore_errors=True)
+            shutil.rmtree(self.peers_path / str(principal), ignore_errors=True)
             for name in (CERTIFICATE, KEY):  # the directory stays: containers have it mounted
                 (self.of(principal) / name).unlink(missing_ok=True)
         if not are_peers:
@@ -320,7 +269,7 @@ class PkiDirectory:
 
     def peers(self) -> dict[Principal, CertInfo]:
         """Return the latest certificate that was issued to each remote cluster."""
-        return _read_certs(self._peers)
+        return read_holders(self.peers_path)
 
     @contextmanager
     def issue_to_peer(self, name: str, now: datetime) -> Iterator[PeerCredentials]:
@@ -337,7 +286,7 @@ class PkiDirectory:
         self._record_serial(principal, read_certificate(issued.certificate).serial)
         yield PeerCredentials(self._trust_bundle().decode(), issued.certificate.decode(), issued.key.decode())
         with self.lock():
-            _write(self._peers / str(principal), {CERTIFICATE: issued.certificate})
+            write_private(self.peers_path / str(principal), {CERTIFICATE: issued.certificate})
 
     def outdated_peers(self) -> list[Principal]:
         """Return the remote clusters whose certificate is not signed by the newest authority."""
@@ -387,7 +336,7 @@ class PkiDirectory:
         made = make_authority(f"cilia {self.cluster} {now:%Y-%m-%dT%H:%M:%SZ}", now)
         draft = place.with_name(f"{place.name}.new")
         shutil.rmtree(draft, ignore_errors=True)
-        _write(draft, {KEY: made.key, CERTIFICATE: made.certificate})
+        write_private(draft, {KEY: made.key, CERTIFICATE: made.certificate})
         draft.rename(place)  # atomic, so that an interrupted attempt leaves no partial authority
 
     def _newest_authority(self) -> Path:
@@ -412,7 +361,7 @@ class PkiDirectory:
         for principal in principals:
             file = self.of(principal) / CA_FILE
             if not file.exists() or file.read_bytes() != trusted:
-                _write(self.of(principal), {CA_FILE: trusted})
+                write_private(self.of(principal), {CA_FILE: trusted})
 
     def _copy_secrets_key(self) -> None:
         """Copy the key for secrets to its holders. A new key is made only if no copy is left.
@@ -425,7 +374,7 @@ class PkiDirectory:
         content = next((file.read_bytes() for file in files if read_keys(file)), None) or make_key()
         for file in files:
             if not file.exists() or file.read_bytes() != content:
-                _write(file.parent, {SECRETS_KEY: content})
+                write_private(file.parent, {SECRETS_KEY: content})
                 sync_files([file])  # unlike a certificate, it cannot be made again
 
     def _record_serial(self, principal: Principal, serial: int) -> None:
@@ -437,14 +386,16 @@ class PkiDirectory:
         lists = (self.of(Principal(role)) / CRL_FILE for role in _CRL_SERVERS)
         revoked = set(serials).union(*(read_revoked(each.read_bytes()) for each in lists if each.exists()))
         for role in servers:
-            _write(self.of(Principal(role)), {CRL_FILE: revoke(self._read_authority(now, self._current), revoked, now)})
+            write_private(
+                self.of(Principal(role)), {CRL_FILE: revoke(self._read_authority(now, self._current), revoked, now)}
+            )
 
     def _write_permissions(self) -> None:
         if self._check_format() != FORMAT_VERSION:
-            _write(self._format.parent, {FORMAT_FILE: b"%d\n" % FORMAT_VERSION})
+            write_private(self._format.parent, {FORMAT_FILE: b"%d\n" % FORMAT_VERSION})
         generations = {principal: holder.generation for principal, holder in self.holders().items()}
         config = nats_config(self.of(_NATS), self._subjects, generations)
-        _write(
+        write_private(
             self.of(_NATS), {NATS_CONFIG: json.dumps(config, indent=1, ensure_ascii=False).encode()}
         )  # NATS has no \u
 
@@ -481,51 +432,3 @@ def read_principals(names: Iterable[str]) -> list[Principal]:
         except ValueError as error:
             raise BadPrincipal(name, str(error)) from None
     return found
-
-
-def replace_certificate(file: Path, certificate: bytes) -> None:
-    """Replace a certificate file atomically and durably, and keep its owner and mode.
-
-    Root does this in directories that belong to other users, so no link is followed for writing.
-    """
-    old, draft = file.stat(), file.with_name(f"{file.name}.new")
-    draft.unlink(missing_ok=True)
-    with open(os.open(draft, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600), "wb") as opened:
-        opened.write(certificate)
-        opened.flush()
-        os.fchmod(opened.fileno(), old.st_mode & 0o666)
-        if os.geteuid() == 0:
-            os.fchown(opened.fileno(), old.st_uid, old.st_gid)
-        os.fsync(opened.fileno())
-    draft.replace(file)
-
-
-def _certificates_in(place: Path) -> list[Path]:
-    return [file for file in (place / CERTIFICATE, place / (MEMBERS_PREFIX + CERTIFICATE)) if file.exists()]
-
-
-def _read_certs(directory: Path) -> dict[Principal, CertInfo]:
-    found = [_read_cert(file) for file in sorted(directory.glob(f"*/{CERTIFICATE}"))]
-    return {holder.principal: holder for holder in found}
-
-
-def _read_cert(file: Path) -> CertInfo:
-    try:
-        return read_certificate(file.read_bytes())
-    except ValueError as error:
-        raise DamagedCertificate(file, str(error)) from None
-
-
-def _write(directory: Path, files: Mapping[str, bytes]) -> None:
-    """Write files that only their owner can read.
-
-    The old files are replaced only after all new ones are written, in case the disk is full.
-    """
-    directory.mkdir(parents=True, exist_ok=True, mode=0o700)
-    drafts = {directory / f"{name}.new": data for name, data in files.items()}
-    for draft, data in drafts.items():
-        draft.unlink(missing_ok=True)
-        with open(os.open(draft, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600), "wb") as file:
-            file.write(data)
-    for draft in drafts:
-        draft.replace(draft.with_suffix(""))

@@ -20,6 +20,7 @@ from cilia.runtime.errors import BadConfig, Failure
 from cilia.runtime.net.tls import Credentials
 from cilia.runtime.pki.directory import PkiDirectory
 from cilia.runtime.pki.errors import NotRenewed
+from cilia.runtime.pki.renewer import renew_due, renew_shown
 from cilia.runtime.process.lifecycle import stop_on_signals, supervise
 
 log = logging.getLogger(__name__)
@@ -81,7 +82,7 @@ async def run_issuer(directory: PkiDirectory, listen: str, reload_nats: Callable
     nats = Principal(Role.NATS)
 
     def renew_all() -> None:
-        for principal in (renewed := directory.renew(datetime.now(UTC), log.warning)):
+        for principal in (renewed := renew_due(directory, datetime.now(UTC), log.warning)):
             log.info("renewed the certificate of %s", principal)
         if nats in renewed:
             reload_nats()
@@ -95,6 +96,6 @@ async def run_issuer(directory: PkiDirectory, listen: str, reload_nats: Callable
                 log.warning("failed to renew the certificates in %s, will retry: %s", directory.path, error)
 
     renew_all()  # first, because the server's own certificate may have expired
-    serve = partial(serve_requests, listen, directory.of(nats), directory.renew_shown, {})
+    serve = partial(serve_requests, listen, directory.of(nats), partial(renew_shown, directory), {})
     async with stop_on_signals(SIGTERM, SIGINT) as stop:
         await supervise({"renewals": keep_renewed, "server": serve}, stop=stop)

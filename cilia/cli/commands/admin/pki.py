@@ -26,6 +26,7 @@ from cilia.runtime.pki.client import copied_certificates, renew_copy
 from cilia.runtime.pki.directory import PkiDirectory, read_principals
 from cilia.runtime.pki.errors import NotRenewed, WrongPhase
 from cilia.runtime.pki.renewal import OVERDUE_BEFORE
+from cilia.runtime.pki.renewer import renew_due
 from cilia.store.kvstore import EtcdConfig
 from cilia.store.kvstore.users import enforce_permissions
 
@@ -212,7 +213,7 @@ def run_renew(arguments: argparse.Namespace) -> int:
     directory, failures = _open_directory(arguments), list[str]()
     if directory.has_authority:
         with reloading_servers(directory, arguments.nats):
-            renewed = [*map(str, directory.renew(datetime.now(UTC), failures.append))]
+            renewed = [*map(str, renew_due(directory, datetime.now(UTC), failures.append))]
     else:
         renewed = [*_renew_copies(directory.path, arguments.issuer or os.environ.get("CILIA_ISSUER"), failures.append)]
     for failure in failures:

@@ -3,6 +3,7 @@
 import asyncio
 from collections.abc import AsyncIterator
 from datetime import UTC, datetime, timedelta
+from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -16,6 +17,7 @@ from cilia.runtime.concurrency.cancellation import cancel_all
 from cilia.runtime.net.tls import CA_FILE, CERTIFICATE, KEY
 from cilia.runtime.pki.authority import LIFETIME, expiry, issue, make_authority
 from cilia.runtime.pki.issuer import serve_requests
+from cilia.runtime.pki.renewer import renew_shown
 from laboratory.programs.servers import free_port
 from laboratory.wait import wait_until
 from services.mesh.imports.dial import Dialler
@@ -32,7 +34,7 @@ LONG_AGO = NOW - LIFETIME - timedelta(days=30)
 async def issuer(servers: Any, monkeypatch: pytest.MonkeyPatch) -> AsyncIterator[None]:
     pki, address = servers[0], f"127.0.0.1:{free_port()}"
     monkeypatch.setattr("services.mesh.gateway.subsystem.find_issuers", lambda _: [address])
-    serving = asyncio.create_task(serve_requests(address, pki.of(Principal(Role.NATS)), pki.renew_shown, {}))
+    serving = asyncio.create_task(serve_requests(address, pki.of(Principal(Role.NATS)), partial(renew_shown, pki), {}))
     await wait_until(lambda: listens(address))
     yield
     await cancel_all(serving)

@@ -74,7 +74,7 @@ def require_whole(pki: PkiDirectory) -> None:
 
 @pytest.fixture(autouse=True)
 def parse_each_certificate_once(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("cilia.runtime.pki.directory.read_certificate", cache(read_certificate))
+    monkeypatch.setattr("cilia.runtime.pki.files.read_certificate", cache(read_certificate))
 
 
 @pytest.fixture

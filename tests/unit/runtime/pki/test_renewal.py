@@ -21,6 +21,7 @@ from cilia.runtime.pki.directory import CRL_FILE, PkiDirectory
 from cilia.runtime.pki.errors import NotRenewed
 from cilia.runtime.pki.issuer import run_issuer
 from cilia.runtime.pki.renewal import choose_newer, holder_of, is_overdue, is_signed_by
+from cilia.runtime.pki.renewer import renew_due, renew_shown
 from cilia.runtime.pki.secret import begin_step, peer_entry, renew_peer
 from laboratory.programs.servers import free_port
 from laboratory.wait import wait_until
@@ -66,13 +67,13 @@ async def issuer(expired: PkiDirectory, monkeypatch: pytest.MonkeyPatch) -> Asyn
 def test_directory_renews_nothing_in_the_first_half_of_the_lifetime(tmp_path: Path) -> None:
     directory = create(tmp_path, 182 * DAY)
     before = contents(tmp_path)
-    assert (directory.renew(NOW, pytest.fail), changed(before, tmp_path)) == ([], set())
+    assert (renew_due(directory, NOW, pytest.fail), changed(before, tmp_path)) == ([], set())
 
 
 def test_directory_renews_every_certificate_and_changes_no_key_permission_or_authority(tmp_path: Path) -> None:
     directory = create(tmp_path, 183 * DAY)
     before, holders = contents(tmp_path), directory.holders() | directory.peers()
-    assert set(directory.renew(NOW, pytest.fail)) == set(holders)
+    assert set(renew_due(directory, NOW, pytest.fail)) == set(holders)
     leaves = {f"{each}/tls.crt" for each in directory.holders()} | {"authority/peers/peer.west/tls.crt"}
     leaves |= {"etcd/peers-tls.crt", "nats/peers-tls.crt"}
     assert changed(before, tmp_path) == leaves | {"authority/issued"}
@@ -88,30 +89,30 @@ def test_directory_renews_every_certificate_and_changes_no_key_permission_or_aut
 def test_no_certificate_comes_near_its_end_until_the_authority_does(tmp_path: Path) -> None:
     directory = create(tmp_path, timedelta())
     for days in range(0, (CA_LIFETIME - LIFETIME).days, 100):
-        directory.renew(now := NOW + days * DAY, pytest.fail)
+        renew_due(directory, now := NOW + days * DAY, pytest.fail)
         assert not any(is_overdue(file.read_bytes(), now) for file in copied_certificates(tmp_path))
-    assert directory.renew(NOW + CA_LIFETIME - DAY, pytest.fail)
-    assert directory.renew(NOW + CA_LIFETIME - DAY, pytest.fail) == []
+    assert renew_due(directory, NOW + CA_LIFETIME - DAY, pytest.fail)
+    assert renew_due(directory, NOW + CA_LIFETIME - DAY, pytest.fail) == []
 
 
 def test_damaged_certificate_is_reported_and_does_not_hold_up_the_others(expired: PkiDirectory) -> None:
     (expired.of(AGENT) / CERTIFICATE).write_text("damaged")
     failures: list[str] = []
-    assert Principal(Role.NATS) in expired.renew(NOW, failures.append)
+    assert Principal(Role.NATS) in renew_due(expired, NOW, failures.append)
     assert [str(expired.of(AGENT)) in each for each in failures] == [True]
 
 
 def test_revocation_covers_renewed_certificates(expired: PkiDirectory) -> None:
-    expired.renew(NOW, pytest.fail)
+    renew_due(expired, NOW, pytest.fail)
     policy = Principal(Role.POLICY)
     serial = expired.holders()[policy].serial
-    expired.renew(NOW + 200 * DAY, pytest.fail)
+    renew_due(expired, NOW + 200 * DAY, pytest.fail)
     expired.revoke([policy], NOW)
     assert serial in read_revoked((expired.of(Principal(Role.ETCD)) / CRL_FILE).read_bytes())
 
 
 def test_renewal_waits_for_a_revocation_in_progress(expired: PkiDirectory) -> None:
-    renewing = threading.Thread(target=PkiDirectory(expired.path, "east").renew, args=(NOW, pytest.fail))
+    renewing = threading.Thread(target=renew_due, args=(PkiDirectory(expired.path, "east"), NOW, pytest.fail))
     with expired.lock():
         renewing.start()
         renewing.join(0.3)
@@ -166,7 +167,7 @@ def test_issuer_refuses_garbage_and_foreign_certificates(expired: PkiDirectory) 
     foreign = make_authority("other", NOW)
     for shown in (b"", b"garbage", foreign.certificate, issue(foreign, AGENT, (), NOW).certificate):
         with pytest.raises(NotRenewed):
-            expired.renew_shown(shown, NOW)
+            renew_shown(expired, shown, NOW)
 
 
 def test_holder_accepts_only_a_later_trusted_certificate_for_its_own_key() -> None:
