@@ -276,10 +276,12 @@ int from_uplink(struct __sk_buff *ctx)
 	if (is_l3_device(ctx)) {
 		if (wireguard_port && is_wireguard_device(ctx))
 			ctx->tc_index = DECRYPTED_INDEX;
-		if (is_left_to_tunnel(ctx, 0, false) || !is_ip(ctx))
-			return TC_ACT_UNSPEC;
-		if (!has_added_header(ctx) && add_ethernet_header(ctx, HOOK_FROM_UPLINK))
-			return TC_ACT_SHOT;
+		if (!has_ethernet_header(ctx)) {
+			if (is_left_to_tunnel(ctx, 0, false) || !is_ip(ctx))
+				return TC_ACT_UNSPEC;
+			if (add_ethernet_header(ctx, HOOK_FROM_UPLINK))
+				return TC_ACT_SHOT;
+		}
 	} else if (likely(is_left_to_tunnel(ctx, ETH_HLEN, false))) {
 		return TC_ACT_UNSPEC;
 	}

@@ -107,7 +107,7 @@ int egress_uplink(struct __sk_buff *ctx)
 	__s64 floating_group;
 	int verdict;
 
-	if (is_l3_device(ctx)) {
+	if (is_l3_device(ctx) && !has_ethernet_header(ctx)) {
 		floating_group = is_never_reply(ctx, 0) ? -1 : find_l3_exit(ctx);
 		if (floating_group >= 0 && add_ethernet_header(ctx, HOOK_FROM_UPLINK))
 			return TC_ACT_SHOT;

@@ -26,6 +26,7 @@ STEPS: Final = {
     "host": (*PYTEST, "tests/bpf/host"),
     "egress": (*PYTEST, "tests/bpf/egress_nat", "tests/bpf/egress_source"),
     "encrypt": (*PYTEST, "tests/bpf/wireguard", "-k", "not userspace"),
+    "ipsec": (*PYTEST, "tests/bpf/external/test_ipsec.py"),
     "peers": ("-m", "bench.encryption.peers"),
     "fuzz": ("-m", "tests.bpf.fuzz", "--packets", "2000"),
     "agent": (*PYTEST, "tests/cluster/agent/test_agent.py", "-k", "talks or killed or deleted or denied"),

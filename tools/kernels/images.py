@@ -26,6 +26,7 @@ MODULES: Final = (
     *("veth", "vxlan", "cls_bpf", "sch_ingress", "tun", "bridge"),  # the data plane and its tests
     *("tcp_diag", "udp_diag"),  # destroying sockets
     *("wireguard", "xfrm_user"),  # encryption, and IPsec policies on egress gateways
+    *("crypto_null", "authenc", "esp4", "xfrm_interface"),  # clients behind IPsec
     *("crc32c_generic", "nft_chain_nat", "nft_nat", "nft_redir"),  # NAT
     *("nft_compat", "xt_comment"),  # the iptables rules that Cilium leaves behind
 )

@@ -45,7 +45,7 @@ enum drop_reason {
 	DROP_DENIED_BY_RULE = 181,    /* a deny rule matches */
 	DROP_AUTH_REQUIRED = 189,     /* policy requires authentication, and the peer has none */
 	DROP_NO_EGRESS_GATEWAY = 194, /* an egress policy applies, and no gateway works */
-	DROP_UNENCRYPTED = 195,       /* encryption is strict, and the packet is in clear text */
+	DROP_UNENCRYPTED = 195,       /* the packet or its reply would be in clear text */
 	DROP_TTL_EXCEEDED = 196,      /* the TTL is too low to relay the packet to a backend */
 	DROP_POLICY_NOT_READY = 203,  /* a local endpoint's policy is not enforced yet */
 	DROP_NO_EGRESS_IP = 204,      /* the egress gateway has no usable address or route */

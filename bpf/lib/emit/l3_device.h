@@ -16,7 +16,6 @@
 #include "lib/base/count.h"
 #include "lib/base/drop_reasons.h"
 #include "lib/lookup/route.h"
-#include "lib/parse/cursor.h"
 #include "maps/device.h"
 
 /* Value of tc_index that marks a packet's second pass through to_uplink. The packet mark is not
@@ -51,12 +50,22 @@ __noinline int add_ethernet_header(struct __sk_buff *ctx, __u32 hook)
 	return -1;
 }
 
-/* Return true if egress_uplink has already added the header. No IP packet begins with this byte. */
-static __always_inline bool has_added_header(struct __sk_buff *ctx)
+/* Return true if the IP header starts at most `offset` bytes into `linear` bytes of linear data. */
+__noinline bool starts_within(struct __sk_buff *ctx, __u32 linear, __u32 offset)
 {
-	const __u8 *first = has_egress_gateway ? frame_bytes(ctx, 1) : NULL;
+	__u8 byte;
 
-	return first && *first == gateway_mac[0];
+	return offset >= linear ||
+	       !bpf_skb_load_bytes_relative(ctx, linear - offset - 1, &byte, 1, BPF_HDR_START_NET);
+}
+
+/* Return true if an Ethernet header precedes the IP header. That can also be so on a device without
+ * one: egress_uplink adds a header, and an xfrm interface keeps that of the ESP packet. */
+__noinline bool has_ethernet_header(struct __sk_buff *ctx)
+{
+	__u32 linear = (long)ctx->data_end - (long)ctx->data;
+
+	return starts_within(ctx, linear, ETH_HLEN) && !starts_within(ctx, linear, ETH_HLEN - 1);
 }
 
 /* Send a frame through the current device without its Ethernet header; returns a TC action. */

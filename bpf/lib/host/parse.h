@@ -7,21 +7,13 @@
 #include <stdbool.h>
 #include <bpf/bpf_helpers.h>
 
+#include "lib/emit/l3_device.h"
 #include "lib/host/flows.h"
 #include "lib/parse/ipv4.h"
 #include "lib/parse/ipv6.h"
 
 #define MAX_LINK_BYTES      128
 #define MAX_HOST_EXTENSIONS 8
-
-/* Return true if the IP header starts at most `offset` bytes into `linear` bytes of linear data. */
-__noinline bool starts_within(struct __sk_buff *ctx, __u32 linear, __u32 offset)
-{
-	__u8 byte;
-
-	return offset >= linear ||
-	       !bpf_skb_load_bytes_relative(ctx, linear - offset - 1, &byte, 1, BPF_HDR_START_NET);
-}
 
 /* Return the offset of the IP header. The device does not determine it, because from_uplink adds an
  * Ethernet header to some packets, and the context does not have it. It is measured by how far a
@@ -30,7 +22,7 @@ __noinline __u32 measure_link(struct __sk_buff *ctx)
 {
 	__u32 linear = (long)ctx->data_end - (long)ctx->data, offset = 0;
 
-	if (starts_within(ctx, linear, ETH_HLEN) && !starts_within(ctx, linear, ETH_HLEN - 1))
+	if (has_ethernet_header(ctx))
 		return ETH_HLEN;
 	while (offset < MAX_LINK_BYTES && !starts_within(ctx, linear, offset))
 		offset++;

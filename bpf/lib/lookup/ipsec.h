@@ -69,6 +69,14 @@ static __always_inline bool may_bypass_stack(struct __sk_buff *ctx)
 	return routes_in_bpf && !(yields_to_host && has_ipsec_policies(ctx));
 }
 
+/* Return true if the host's IPsec has decrypted a packet. */
+__noinline bool was_decrypted(struct __sk_buff *ctx)
+{
+	struct bpf_xfrm_state state;
+
+	return can_read_ipsec() && !bpf_skb_get_xfrm_state(ctx, 0, &state, sizeof(state), 0);
+}
+
 #define NO_OUTBOUND_IPSEC 1
 
 /* Return NO_OUTBOUND_IPSEC, or a number that changes when an outbound policy is added. */

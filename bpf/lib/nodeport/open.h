@@ -15,9 +15,11 @@
 #include "lib/base/drop_reasons.h"
 #include "lib/base/packet.h"
 #include "lib/ct/entry.h"
+#include "lib/emit/l3_device.h"
 #include "lib/lb/backend.h"
 #include "lib/lb/frontend.h"
 #include "lib/lookup/cilium.h"
+#include "lib/lookup/ipsec.h"
 #include "lib/lookup/locate.h"
 #include "lib/nat/mapping.h"
 #include "lib/nat/ports.h"
@@ -238,6 +240,9 @@ __noinline int prepare_external(struct __sk_buff *ctx, const struct packet *pack
 	selection = &np->selection;
 	if (packet->tcp_flags & TCP_RST)
 		return -DROP_CT_INVALID;
+	/* Replies bypass the host's stack, so only an xfrm interface can encrypt them. */
+	if (was_decrypted(ctx) && !is_l3_device(ctx))
+		return -DROP_UNENCRYPTED;
 	client =
 	    packet->hook == HOOK_FROM_OVERLAY ? IDENTITY_POD : client_identity(&packet->source);
 	if (client < 0)
