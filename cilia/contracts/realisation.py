@@ -131,8 +131,6 @@ class ConfirmingNodes(Realised, frozen=True):
 
     confirming: tuple[NodeName, ...] = ()
     """Nodes that would let forbidden traffic pass until they know the pod's addresses."""
-    open_hosts: tuple[NodeName, ...] = ()
-    """While the host firewall is on: those of ``confirming`` that have no host policy."""
     lagging: LaggingPeers | None = None
     """The response to ``grants``."""
 

@@ -274,7 +274,7 @@ class NodeDrops:
     def _apply_drops(self, side: Side, rows: Sequence[Endpoint], peers: Sequence[Endpoint], host: str) -> Side:
         found = [each for pod in self._reported(rows) for each in _find_drops(pod, peers, side)]
         if any(host in pod.held_for for pod in self._reported(rows)):
-            unless = "unless that node has no host policy, or the port is the API server's"
+            unless = "unless the port is the API server's"
             found.append(("", f"the flow is held until the agent of {host} confirms {side.subject}, {unless}"))
         unusable = (name for name in side.secrets if name in (self._unusable_secrets or ()))
         found += (("secret", f"the secret {name} is missing or locked; see 'cilia secret list'") for name in unusable)

@@ -12,7 +12,6 @@ import asyncio
 from collections import deque
 from collections.abc import Awaitable, Callable, Iterable
 from functools import partial
-from itertools import filterfalse
 from typing import Final
 
 from msgspec.structs import asdict
@@ -105,9 +104,7 @@ class ConfirmingNodeFinder:
             newest, lagging = await self._lagging.find_nodes()
             revision = max(revision, newest)
             nodes.update(lagging)
-        listed, hosts = tuple(sorted(nodes)), informer.hosts
-        open_hosts = tuple(filterfalse(hosts.stored.versions_of, listed)) if hosts.is_enabled else ()
-        return ConfirmingNodes(revision, not nodes, confirming=listed, open_hosts=open_hosts)
+        return ConfirmingNodes(revision, not nodes, confirming=tuple(sorted(nodes)))
 
     def _has_new_permissions(self, identity: Identity) -> bool:
         pod = self._informer.resolver.current().peer(identity)

@@ -64,8 +64,6 @@ class _Hold:
 
     revision: Revision
     nodes: set[NodeName] = field(default_factory=set)
-    open_hosts: frozenset[NodeName] = frozenset()
-    """Nodes that are known to have no host policy."""
 
 
 class TrafficHolds:
@@ -87,9 +85,8 @@ class TrafficHolds:
         nodes: TableSubscriber[NodeName, Node],
         renew_flows: Callable[[int], None],
         wait_for_policies: Callable[[Revision], Awaitable[None]],
-        has_host_firewall: bool = False,
     ) -> None:
-        self._wait_for_policies, self._has_host_firewall = wait_for_policies, has_host_firewall
+        self._wait_for_policies = wait_for_policies
         self._bus = bus
         self._node = node
         self.table = table
@@ -130,10 +127,9 @@ class TrafficHolds:
         """Yield a description of the traffic that is held back, if there is any."""
         if pods := [pod.full_name for pod in self._endpoints if pod.id in self._holds or pod.id in self._inherited]:
             nodes = set[str]().union(*(hold.nodes for hold in self._holds.values()))
-            peers = "pods and firewalled hosts" if self._has_host_firewall else "pods and ports"
             where = join_few(sorted(nodes)) or "other nodes"
             yield (
-                f"traffic between {join_few(sorted(pods))} and the {peers} on {where} is dropped "
+                f"traffic between {join_few(sorted(pods))} and the pods and ports on {where} is dropped "
                 "(peer-not-ready) until the agents there confirm which policy rules apply; check those agents"
             )
 
@@ -249,8 +245,7 @@ class TrafficHolds:
             self._known_here.discard(pod.identity)
         self._revisions[pod.identity] = listed.revision
         rows = self._rows  # their names take no further memory
-        nodes = {rows[each].name if each in rows else each for each in listed.confirming}
-        return _Hold(listed.revision, nodes, frozenset(filter(set(listed.open_hosts).__contains__, nodes)))
+        return _Hold(listed.revision, {rows[each].name if each in rows else each for each in listed.confirming})
 
     async def _request_confirmations(self, pod: Pod, hold: _Hold) -> None:
         if nodes := hold.nodes - self.absent:
@@ -268,7 +263,7 @@ class TrafficHolds:
         return blocks
 
     def _addresses_of(self, row: Node) -> tuple[Prefix, ...]:
-        """Return the addresses of a node, the registered one first."""
+        """Return the addresses of a node."""
         if (texts := (row.ipv4, row.ipv6, *row.addresses)) not in self._blocks:
             self._blocks[texts] = tuple(Prefix(ip_to_int(each)) for each in texts if each)
         return self._blocks[texts]
@@ -301,10 +296,7 @@ class TrafficHolds:
         """Take over a hold that the previous agent left in the map."""
         blocks = self.table.entries[pod.id]
         hold = _Hold(max(blocks.values()), self._nodes_in_map(pod.id))
-        if ALL_NODES not in blocks:
-            rows, held = self._rows, blocks.keys()
-            hold.open_hosts = frozenset(n for n in hold.nodes if held.isdisjoint(self._addresses_of(rows[n])[:1]))
-        else:
+        if ALL_NODES in blocks:
             hold.revision = (await self._find_hold(pod, hold.revision, [], may_ask_all=True)).revision
             await self._request_confirmations(pod, hold)
             hold.nodes |= self.absent
@@ -317,8 +309,7 @@ class TrafficHolds:
         rows = self._rows
         hold.nodes = {each for each in hold.nodes if each in rows and not rows[each].runs_cilium} - {self._node}
         held = [block for node in hold.nodes for block in self._blocks_of(rows[node])]
-        hosts = hold.nodes - hold.open_hosts if self._has_host_firewall else hold.nodes
-        held += (each for node in hosts for each in self._addresses_of(rows[node]))
+        held += (each for node in hold.nodes for each in self._addresses_of(rows[node]))
         self._write(endpoint, dict.fromkeys(held, hold.revision))
         self._inherited.discard(endpoint)
         self._holds.pop(endpoint, None)

@@ -170,7 +170,6 @@ class EndpointSubsystem(Subsystem):
                 nodes=node.tables.nodes,
                 renew_flows=table.renew,
                 wait_for_policies=policy.wait_revision,
-                has_host_firewall=config.host_firewall,
             )
             opened.callback(holds.close)
             parts = LifecycleDeps(

@@ -37,7 +37,6 @@ class Cluster:
     """The bus and the nodes table, as n1 sees them. n2 and n3 must confirm, and n2 is dead."""
 
     subjects = Subjects("test")
-    open_hosts, has_host_firewall = (), False
 
     def __init__(self, size=4):
         self.nodes = {f"n{n}": Node(f"n{n}", f"192.0.2.{n}", pod_cidrs=(f"10.{n}.0.0/24",)) for n in range(1, size + 1)}
@@ -57,7 +56,6 @@ class Cluster:
             nodes=self,
             renew_flows=self.renewed.append,
             wait_for_policies=self.wait_for_policies,
-            has_host_firewall=self.has_host_firewall,
         )
 
     async def wait_complete(self): ...
@@ -72,7 +70,7 @@ class Cluster:
             raise NoResponders("peer", subject)
         if isinstance(message, WaitKnown):
             self.questions.append(message)
-            return ConfirmingNodes(5, False, confirming=self.confirming, open_hosts=self.open_hosts)
+            return ConfirmingNodes(5, False, confirming=self.confirming)
         return Empty()
 
     async def connect(self, new=VAULT):
@@ -199,14 +197,13 @@ async def test_new_pod_waits_for_the_policies_of_its_neighbours_only_if_they_res
     assert [call.args[0] for call in cluster.wait_for_policies.await_args_list] == revisions
 
 
-async def test_new_pod_waits_for_its_own_host_policy_and_is_held_for_silent_hosts_that_have_one():
+async def test_new_pod_waits_for_its_own_host_policy_and_is_held_for_the_addresses_of_silent_nodes():
     cluster = Cluster()
-    cluster.dead, cluster.open_hosts, cluster.has_host_firewall = {"n2", "n3"}, ("n3",), True
-    cluster.restart()
+    cluster.dead = {"n2", "n3"}
     await cluster.connect()
     cluster.wait_for_policies.assert_awaited_once_with(5)
     for _ in range(2):
-        assert cluster.held() == sorted([*DEAD_NODE, "10.3.0.0/24"])
+        assert cluster.held() == sorted([*DEAD_NODE, "10.3.0.0/24", "192.0.2.3/32"])
         cluster.restart()
         await cluster.run_a_while()
     cluster.dead.clear()
