@@ -86,7 +86,17 @@ def install(cluster: KubernetesCluster) -> None:
     Installation(cluster).install(*(f"--set={name}={value}" for name, value in VALUES.items()))
     cluster.add_node()
     cluster.kubectl("label", "node", cluster.nodes[-1].name, "cilium.io/no-schedule=true")
+    route_to_pods(cluster)
     load_stand_ins(cluster)
+
+
+def route_to_pods(cluster: KubernetesCluster) -> None:
+    """Route from the last node to the other nodes' pods. The CLI does that only on kind."""
+    *others, outside = cluster.nodes
+    for node in others:
+        blocks = cluster.kubectl("get", "node", node.name, "-o", "jsonpath={.spec.podCIDRs[*]}").split()
+        for block, address in zip(blocks, (node.underlay.ipv4, node.underlay.ipv6), strict=True):
+            outside.run("ip", "route", "replace", block, "via", address)
 
 
 def run_part(cluster: KubernetesCluster, name: str, given: argparse.Namespace) -> bool:
