@@ -196,6 +196,8 @@ static __always_inline enum stage begin_overlay(struct __sk_buff *ctx, struct pi
 	detect_direct(ctx, packet);
 	if (has_cilium_nodes && runs_cilium(packet->tunnel))
 		return begin_from_cilium(packet);
+	if (packet->identity == IDENTITY_REMOTE_NODE)
+		forget_snat_client(packet);
 	return packet->identity == IDENTITY_WORLD ? STAGE_NODEPORT_TUNNEL : STAGE_CONNTRACK;
 }
 
@@ -253,7 +255,7 @@ int to_overlay(struct __sk_buff *ctx)
 	if (!state)
 		return TC_ACT_SHOT;
 	state->parse_verdict = parse(ctx, &state->packet);
-	verdict = reply_from_host_port(ctx, state);
+	verdict = match_external_flow(ctx, state);
 	if (verdict)
 		return drop(ctx, &state->packet, NULL, verdict);
 	verdict = track_host_nat(ctx, state);

@@ -13,6 +13,7 @@
 #include "lib/base/packet.h"
 #include "lib/ct/entry.h"
 #include "lib/ct/key.h"
+#include "lib/ct/quota.h"
 #include "lib/lb/frontend.h"
 #include "lib/lookup/locate.h"
 #include "lib/nat/mapping.h"
@@ -85,6 +86,34 @@ __noinline int invalidate_flow(const struct packet *packet)
 		entry->stamp = bpf_get_prandom_u32();
 	}
 	return 0;
+}
+
+/* Return true if a packet of a node shows that one of its sockets uses the packet's tuple. */
+static __always_inline bool claims_tuple(const struct packet *packet)
+{
+	return !packet->is_error && !(packet->tcp_flags & TCP_RST);
+}
+
+/* Forget the client that a node has relayed with the tuple of a packet, which that node itself has
+ * sent through the tunnel. The replies would otherwise go to that client. */
+__noinline int forget_snat_client(const struct packet *packet)
+{
+	const struct external_flow *flow;
+	struct ct_key tuple = {};
+	struct ct_entry *entry;
+	struct nat_key key;
+
+	if (!packet || !has_external_flows() || !has_ports(packet->protocol) ||
+	    !claims_tuple(packet) || is_switching_path())
+		return 0;
+	arriving_key_of(packet, &key);
+	flow = lookup_external(&key);
+	if (!flow || flow->way != WAY_REMOTE_SNAT || !is_from_node(packet, flow->tunnel))
+		return 0;
+	remove_external(flow->number);
+	ct_key_of(packet, &tuple);
+	entry = lookup_flow(packet, &tuple);
+	return entry ? delete_flow(packet, &tuple, entry) : 0;
 }
 
 /* Take an outer key from the flow that has it. An open connection keeps its flow and its inner key,

@@ -28,9 +28,10 @@ static __always_inline enum stage serve_host_port(struct __sk_buff *ctx, struct 
 	return next == STAGE_HOST ? STAGE_FORWARD : next;
 }
 
-/* Give a backend's reply the address of its HostPort, so that it enters the tunnel as a packet of
- * the host; returns 0 or a verdict. Other packets are ignored. */
-__noinline int reply_from_host_port(struct __sk_buff *ctx, struct pipeline *state)
+/* Do for a packet from the stack into the tunnel what stage_nodeport_reply() does at an uplink;
+ * returns 0 or a verdict. A backend's reply gets the address of its HostPort, and thus enters the
+ * tunnel as a packet of the host. The node's own packet ends a relayed flow with its tuple. */
+__noinline int match_external_flow(struct __sk_buff *ctx, struct pipeline *state)
 {
 	struct nodeport_context *np;
 	struct external_flow *flow;
@@ -44,8 +45,13 @@ __noinline int reply_from_host_port(struct __sk_buff *ctx, struct pipeline *stat
 	if (!flow)
 		return 0;
 	np->ends = flow->outer;
-	if (flow->way != WAY_LOCAL || !is_same_key(&flow->inner, &np->key))
+	if (!is_same_key(&flow->inner, &np->key))
 		return 0;
+	if (flow->way != WAY_LOCAL) {
+		if (flow->way == WAY_SNAT && flow->tunnel && claims_tuple(&state->packet))
+			remove_external(flow->number);
+		return 0;
+	}
 	track_external(&state->packet, flow, false);
 	track_fragment(ctx, &state->packet);
 	return set_ends(ctx, &state->packet, &np->ends, false);

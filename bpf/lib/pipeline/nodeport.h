@@ -281,7 +281,7 @@ __noinline enum stage stage_nodeport_reply(struct __sk_buff *ctx, struct pipelin
 	if (!is_same_key(&flow->inner, &np->key))
 		return STAGE_MASQUERADE;
 	if (flow->way == WAY_SNAT) {
-		if (!packet->is_error && !(packet->tcp_flags & TCP_RST))
+		if (claims_tuple(packet))
 			remove_external(flow->number);
 		return STAGE_MASQUERADE;
 	}

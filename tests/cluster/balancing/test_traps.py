@@ -1,12 +1,13 @@
 """Service edge cases that have caused bugs in other load balancers, tested with real traffic."""
 
+from contextlib import closing
 from ipaddress import ip_address
 from itertools import product
 
 import pytest
 
 from cilia.contracts.loadbalancer import DeleteServices, ServicesChanged
-from laboratory.balancing.clients import DISTINCT_PORTS, REFUSED, SILENT, ask, outcome
+from laboratory.balancing.clients import DISTINCT_PORTS, REFUSED, SILENT, Flow, Target, ask, outcome, reset_on_close
 from laboratory.balancing.manifests import EXTERNAL_IPS, address_pool, endpoint_slices
 from laboratory.balancing.site import Site
 from laboratory.policies import Policies
@@ -152,3 +153,19 @@ def test_source_ranges_restrict_public_addresses_and_node_ports(site: Site, poli
         if barred:
             expect(barred, SILENT)
         expect([way for way in every if way not in barred], "shop/web2")
+
+
+def test_node_and_a_relayed_client_can_use_one_source_port_in_turn(site: Site) -> None:
+    row, backend = site.expose("web", {"forwarding-mode": "snat"}, selector=None), site.web[1]
+    site.services.apply(*endpoint_slices("web", {address: {} for address in backend.addresses}))
+
+    def ask_once(client, target: Target, source_port: int):
+        with closing(Flow(client, target, source_port=source_port)) as flow:
+            reset_on_close(flow.socket)
+            return flow.ask()
+
+    for outer, inner in zip(site.targets(row, Kind.NODE_PORT), site.targets(row, Kind.CLUSTER_IP), strict=True):
+        client_port = next(DISTINCT_PORTS)
+        relayed = ask_once(site.world, outer, client_port)
+        assert ask_once(site.node, inner, relayed.source_port) == relayed
+        assert ask_once(site.world, outer, client_port).backend == backend.name
