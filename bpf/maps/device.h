@@ -26,6 +26,7 @@ enum device_role {
 enum l3_kind {
 	L3_OTHER = 1,
 	L3_WIREGUARD = 2, /* one of Cilia's own WireGuard devices */
+	L3_IPSEC = 3,     /* an xfrm or VTI interface */
 };
 
 struct device {

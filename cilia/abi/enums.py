@@ -449,6 +449,7 @@ class L3Kind(IntEnum):
 
     OTHER = 1
     WIREGUARD = 2
+    IPSEC = 3
 
 
 class MatchBits(IntEnum):

@@ -31,6 +31,14 @@ static __always_inline bool is_l3_device(struct __sk_buff *ctx)
 	return device && device->is_l3;
 }
 
+/* Return true if the current device applies IPsec to the packets that are routed to it. */
+static __always_inline bool is_ipsec_device(struct __sk_buff *ctx)
+{
+	const struct device *device = has_l3_devices ? lookup_device(ctx->ifindex) : NULL;
+
+	return device && device->is_l3 == L3_IPSEC;
+}
+
 static __always_inline bool is_ip(struct __sk_buff *ctx)
 {
 	return ctx->protocol == bpf_htons(ETH_P_IP) || ctx->protocol == bpf_htons(ETH_P_IPV6);

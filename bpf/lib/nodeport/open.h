@@ -240,8 +240,8 @@ __noinline int prepare_external(struct __sk_buff *ctx, const struct packet *pack
 	selection = &np->selection;
 	if (packet->tcp_flags & TCP_RST)
 		return -DROP_CT_INVALID;
-	/* Replies bypass the host's stack, so only an xfrm interface can encrypt them. */
-	if (was_decrypted(ctx) && !is_l3_device(ctx))
+	/* Replies bypass the host's stack, so only an IPsec interface can encrypt them. */
+	if (was_decrypted(ctx) && !is_ipsec_device(ctx))
 		return -DROP_UNENCRYPTED;
 	client =
 	    packet->hook == HOOK_FROM_OVERLAY ? IDENTITY_POD : client_identity(&packet->source);

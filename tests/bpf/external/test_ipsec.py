@@ -8,7 +8,7 @@ from scapy.layers.inet import IP
 from scapy.layers.ipsec import ESP, SecurityAssociation
 
 from cilia.abi import maps
-from cilia.abi.enums import DeviceRole, DropReason
+from cilia.abi.enums import DeviceRole, DropReason, L3Kind
 from cilia.abi.structs import Device
 from cilia.kernel.datapath.features import reads_kernel_context
 from cilia.kernel.datapath.links import AttachType, Link
@@ -44,7 +44,7 @@ def test_client_behind_policy_based_ipsec_is_dropped(edge: Edge) -> None:
     assert got(edge.from_world(TALK.packet(TALK.stranger, TALK.frontend)), POD)
 
 
-def test_client_behind_an_xfrm_interface_is_served(edge: Edge) -> None:
+def test_decrypted_client_is_served_only_on_a_device_that_encrypts_the_replies(edge: Edge) -> None:
     here = edge.here
     configure(
         here.namespace,
@@ -53,8 +53,11 @@ def test_client_behind_an_xfrm_interface_is_served(edge: Edge) -> None:
     )
     ifindex = here.namespace.ifindex("ipsec0")
     with here.objects.map(maps.DEVICES) as devices:
-        devices.update(ifindex, Device(mapped(NODE), mapped(NODE6), DeviceRole.UPLINK, True))
+        devices.update(ifindex, Device(mapped(NODE), mapped(NODE6), DeviceRole.UPLINK, L3Kind.IPSEC))
     with here.namespace.inside():
         link = Link.attach(here.objects.program("from_uplink"), AttachType.TCX_INGRESS, ifindex)
     with link:
         assert got(edge.from_world(tunnelled(TALK.packet(TALK.client, TALK.frontend))), POD)
+        with here.objects.map(maps.DEVICES) as devices:  # like tun or PPP
+            devices.update(ifindex, Device(mapped(NODE), mapped(NODE6), DeviceRole.UPLINK, L3Kind.OTHER))
+        assert edge.from_world(tunnelled(TALK.packet(TALK.stranger, TALK.frontend))) is DropReason.UNENCRYPTED

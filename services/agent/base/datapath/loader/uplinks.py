@@ -11,7 +11,7 @@ from collections.abc import Iterable, Mapping, Sequence
 from ipaddress import IPv4Network, IPv6Network, ip_address, ip_network
 from typing import Final, NamedTuple
 
-from cilia.abi.enums import DeviceRole
+from cilia.abi.enums import DeviceRole, L3Kind
 from cilia.abi.structs import Device
 from services.agent.base.address import ip_to_int, pack_ip
 from services.agent.base.datapath.netlink.addresses import DeviceAddress
@@ -20,6 +20,7 @@ from services.agent.base.datapath.netlink.queries import ARPHRD_ETHER, ARPHRD_LO
 POD_DEVICE: Final = re.compile(r"lxc\d+")
 L3_TYPES: Final = frozenset({512, 519, 768, 769, 776, 778, 823, 0xFFFE, 0xFFFF})
 """Link types without a header (linux/if_arp.h): PPP, raw IP, IP tunnels, tun and WireGuard."""
+_IPSEC_KINDS: Final = ("xfrm", "vti", "vti6")
 _NEVER_UPLINKS: Final = ("dummy", "ifb", "vrf")
 _LOCAL_PEERS: Final = ("veth", "netkit", "tun")
 """Kinds of Ethernet devices that usually lead to a local container or virtual machine."""
@@ -73,7 +74,8 @@ def select_uplinks(
         else:
             continue  # The data plane treats it as a new device when it comes up.
         ipv4, ipv6 = (_main_address(usable, preferred, size) for size in (4, 16))
-        devices[index] = Device(ipv4, ipv6, role, link.link_type in L3_TYPES)
+        kind = L3Kind.IPSEC if link.kind in _IPSEC_KINDS else L3Kind.OTHER
+        devices[index] = Device(ipv4, ipv6, role, kind if link.link_type in L3_TYPES else 0)
     problems = [f"no device has the node's address {own[0]}"] * (not underlay)
     problems += [f"no device matches {name!r} (setting 'uplinks')" for name in names if not _match_names(links, [name])]
     problems += [

@@ -4,7 +4,7 @@ from ipaddress import ip_address
 
 import pytest
 
-from cilia.abi.enums import DeviceRole
+from cilia.abi.enums import DeviceRole, L3Kind
 from services.agent.base.address import ip_text, unpack_ip
 from services.agent.base.datapath.loader.uplinks import select_uplinks
 from services.agent.base.datapath.netlink.addresses import DeviceAddress
@@ -49,6 +49,12 @@ def with_role(selection, role):
 def test_uplink_detection_classifies_devices_by_link_type(link, role):
     device = select().devices.get(INDEX[link.name])
     assert (device and device.role) == role
+
+
+@pytest.mark.parametrize(("kind", "expected"), [("xfrm", L3Kind.IPSEC), ("vti", L3Kind.IPSEC), ("tun", L3Kind.OTHER)])
+def test_only_ipsec_interfaces_may_serve_decrypted_clients(kind, expected):
+    links = {1: Link("vpn0", 1400, kind=kind, link_type=NONE)}
+    assert select_uplinks(links, [], own=["192.0.2.1"], names=()).devices[1].is_l3 == expected
 
 
 def test_only_devices_without_ethernet_header_are_marked_l3():
