@@ -1,7 +1,7 @@
 """Entries between two policies give the verdicts that they promise, for drawn clusters."""
 
 from collections import Counter
-from itertools import product
+from itertools import cycle, product
 from random import Random
 
 import pytest
@@ -35,7 +35,7 @@ class Change:
         )
         remote = [each.peer for each in self.parties if each.peer.cluster]
         self._unknown = {each.identity: world.find(f"pod of {each.cluster}").identity for each in remote}
-        policies = [each for each in engine.policies.values() if each.specs]
+        policies = [each for _, each in sorted(engine.policies.items()) if each.specs]
         first = {each.key for each in policies if pick.random() < 0.5}
         flipped = pick.sample(policies, min(len(policies), pick.choice((1, 1, 2, 8))))
         self.shift, states = Shift(), []
@@ -46,8 +46,8 @@ class Change:
             states.append({pod: dict(engine.map_state(pod)) for pod in self.pods})
         self.old, self.new = states
 
-    def decider(self, entries):
-        lookup = StateLookup(entries, self._unknown.get)
+    def decider(self, entries, ip_version=4):
+        lookup = StateLookup(entries, self._unknown.get, ip_version=ip_version)
         return lambda peer, egress, protocol, port, names=(): lookup.decide(
             peer, egress=egress, protocol=protocol, port=port, names=names
         )
@@ -117,14 +117,14 @@ def test_shift_and_gainers_include_every_changed_verdict_between_pods(seed):
                     assert has_one_family(was) or {peer, OTHER_PODS} & directions[flow[0]].gainers
 
 
-@pytest.mark.parametrize("seed", SEEDS)
+@pytest.mark.parametrize("seed", sorted({*SEEDS, 11, 41}))  # those two withdraw rules that require authentication
 def test_withdrawal_from_a_full_map_allows_nothing_that_either_policy_denies(seed):
     kept_flows = Counter()
     for change in changes(seed):
-        for subject in change.pods:
+        for subject, ip_version in zip(change.pods, cycle((4, 6))):
             states = change.old[subject], change.new[subject]
             entries = without_withdrawn(*states)
-            old, new, left = map(change.decider, (*states, entries))
+            old, new, left = (change.decider(each, ip_version) for each in (*states, entries))
             assert without_withdrawn(states[0], states[0]) == states[0]
             assert len(without_withdrawn(entries, states[1])) <= len(entries)
             for party, flow in product({(each.peer.identity, each.names) for each in change.parties}, FLOWS):

@@ -34,6 +34,8 @@ ALL_PORTS: Final[Cell] = (0, 0, 0)
 WILDCARD: Final = Identity(0)
 NO_TABLE: Final = Identity(-1)
 """The table of a peer to which only the entries of WILDCARD apply."""
+NAMES_SHIFT: Final = 8
+"""The position of ``TierBits.NAMES`` in a precedence."""
 
 _REAL_PROTOCOLS: Final = {pseudo: real for real, pseudo in DNS_PROTOCOLS.items()} | {
     PROXY_PROTOCOL: int(IpProtocol.TCP)
@@ -60,6 +62,11 @@ class Limits(IntFlag):
 def gives_verdict(cell: Cell) -> bool:
     """Return False for the entries of pseudo-protocols, which only supplement a verdict."""
     return cell[0] not in _REAL_PROTOCOLS and cell[0] != FamilyRule.PROTOCOL
+
+
+def family_port_of(bits: int, ip_version: int) -> int:
+    """Return the port of the entry that may replace an entry with ``BY_FAMILY`` in one family."""
+    return 2 * (int(bits & TierBits.NAMES) >> NAMES_SHIFT) + (ip_version == 6)
 
 
 def covering(cell: Cell) -> Iterator[Cell]:
@@ -170,11 +177,15 @@ class PeerTables:
             return any(self._with_world or not each.fqdns for each in rule.layer7.rules)
         return rule.names != NO_NAMES
 
-    def limits(self, table: Identity, cell: Cell) -> Limits:
-        """Return the limits on the flows of a table's peers in a cell."""
-        entry = self.verdict(table, cell)
-        if entry is not None and entry.precedence & _FAMILY_MASK == _BY_FAMILY:
-            return Limits.FAMILY
+    def limits(self, table: Identity, cell: Cell, ip_version: int = 0) -> Limits:
+        """Return the limits on the flows of a table's peers in a cell; IP version 0 is both."""
+        found = self.find_verdict(table, cell)
+        entry = self.tables[found[0]][found[1]] if found else None
+        if found and entry and entry.precedence & _FAMILY_MASK == _BY_FAMILY:
+            if not ip_version:
+                return Limits.FAMILY
+            exception = FamilyRule.PROTOCOL, family_port_of(entry.precedence, ip_version), 0
+            entry = self.tables[found[0]].get(exception, entry)
         if entry is not None and entry.deny and not entry.audit and entry.precedence & _KIND:
             return Limits.AUTHENTICATION if entry.precedence & _KIND in _NEEDS_AUTH else Limits.DENIED
         if entry is None or (entry.deny and not entry.audit):

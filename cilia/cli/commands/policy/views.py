@@ -35,8 +35,9 @@ from cilia.contracts.tables import (
     policy_cookie,
     policy_name,
 )
+from cilia.model.entries.access import family_port_of
 from cilia.model.policy.engine.mapstate import AUDITED_DEFAULT, NEEDS_AUTH
-from cilia.model.policy.engine.tier_entries import FAMILY_PROTOCOL, decode_entry, family_port_of, name_list_of
+from cilia.model.policy.engine.tier_entries import FAMILY_PROTOCOL, decode_entry, name_list_of
 from cilia.model.policy.explain.clauses import describe_clause, split_rule
 from cilia.model.policy.language.left_out import LEFT_OUT, read_annotation
 from cilia.model.policy.stored.recovery import decode_document

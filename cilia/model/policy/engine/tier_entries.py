@@ -13,6 +13,7 @@ from cilia.abi.enums import FamilyRule, TierBits
 from cilia.contracts.protocols import IpProtocol
 from cilia.contracts.tables import DNS_PROTOCOLS, DOMAIN_NAMES_PROTOCOL, PolicyEntry
 from cilia.model.dns.resolv_conf import DNS_PORT
+from cilia.model.entries.access import NAMES_SHIFT, family_port_of
 from cilia.model.policy.engine.mapstate import (
     AUDITED_DEFAULT,
     AUTH_FAILS,
@@ -23,7 +24,6 @@ from cilia.model.policy.engine.mapstate import (
     broader_matches,
 )
 
-_NAMES_SHIFT: Final = 8
 FAMILY_PROTOCOL: Final = FamilyRule.PROTOCOL.value
 RESOLVER_MARK: Final = Match(True, DNS_PROTOCOLS[IpProtocol.TCP], DNS_PORT, 0)
 """A server with this entry teaches ``domainNames`` (bpf/maps/dns_pattern.h)."""
@@ -92,10 +92,10 @@ def encode_outcomes(outcomes: Outcomes, any_peer: Outcomes | None = None) -> Ent
     rank = TierBits.ENTRY | (0 if any_peer is None else TierBits.PEER)
     others: dict[object, int] = {}
     for match, (entry, bits, names, laxer) in outcomes.items():
-        link = numbers[names] << _NAMES_SHIFT
+        link = numbers[names] << NAMES_SHIFT
         if laxer:
             version, other, other_bits = laxer
-            link = TierBits.BY_FAMILY | others.setdefault(laxer, len(others) + 1) << _NAMES_SHIFT
+            link = TierBits.BY_FAMILY | others.setdefault(laxer, len(others) + 1) << NAMES_SHIFT
             entries[Match(True, FAMILY_PROTOCOL, family_port_of(link, version), 0)] = _with_bits(
                 other, rank | other_bits
             )
@@ -107,11 +107,6 @@ def _with_bits(entry: PolicyEntry, bits: int) -> PolicyEntry:
     return replace(entry, precedence=int(bits | entry.precedence & 0xFF))
 
 
-def family_port_of(bits: int, ip_version: int) -> int:
-    """Return the port of the entry that may replace an entry with ``BY_FAMILY`` in one family."""
-    return 2 * (int(bits & TierBits.NAMES) >> _NAMES_SHIFT) + (ip_version == 6)
-
-
 def decode_entry(entry: PolicyEntry) -> tuple[PolicyEntry, int]:
     """Return an entry with an ordinary precedence, and its tier bits; 0 without tiers."""
     if entry.precedence & TierBits.MASK != TierBits.ENTRY:
@@ -121,4 +116,4 @@ def decode_entry(entry: PolicyEntry) -> tuple[PolicyEntry, int]:
 
 def name_list_of(bits: int) -> int:
     """Return the number of the list of ``domainNames`` in some tier bits; 0 for none."""
-    return 0 if bits & TierBits.BY_FAMILY else int(bits & TierBits.NAMES) >> _NAMES_SHIFT
+    return 0 if bits & TierBits.BY_FAMILY else int(bits & TierBits.NAMES) >> NAMES_SHIFT

@@ -22,6 +22,7 @@ from cilia.contracts.tables import (
     PolicyKey,
 )
 from cilia.model.dns.patterns import matches
+from cilia.model.entries.access import family_port_of
 from cilia.model.policy.engine.mapstate import (
     ANY_PEER,
     AUDITED_DEFAULT,
@@ -37,7 +38,6 @@ from cilia.model.policy.engine.tier_entries import (
     FAMILY_PROTOCOL,
     RESOLVER_MARK,
     decode_entry,
-    family_port_of,
     name_list_of,
 )
 

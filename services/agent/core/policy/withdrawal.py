@@ -6,6 +6,7 @@ most. It may therefore deny more than both policies do, but never allows more th
 """
 
 from collections.abc import Callable, Collection, Iterator
+from itertools import product
 from operator import eq
 
 from cilia.abi.enums import PolicyPrecedence
@@ -74,19 +75,28 @@ class _Direction:
 
     def _trim(self, table: Identity, successors: Collection[Identity], *, with_wildcard: bool = False) -> None:
         """Delete the entries of a table that allow more than all of its successors do."""
-        kept = self._kept
         rules = [self._find_lost_rules(table, WILDCARD if table == WILDCARD else each) for each in successors]
         for cell in set[Cell].intersection(*rules):
-            del kept.tables[table][cell]
+            self._delete(table, cell)
         while True:
             cells = set[Cell].intersection(*(self._find_excess(table, each) for each in successors))
             causes = {place for cell in cells for place in self._find_causes(table, cell)}
             if not (removable := [place for place in causes if with_wildcard or place[0] == table]):
                 break
             for owner, cell in removable:
-                del kept.tables[owner][cell]
-                if not kept.tables[owner]:
-                    del kept.tables[owner]
+                self._delete(owner, cell)
+
+    def _delete(self, table: Identity, cell: Cell) -> None:
+        """Delete an entry. If it also denies, as for lack of authentication, deny the whole table.
+
+        Without that entry, a broader one could allow the flows that it denies.
+        """
+        tables = self._kept.tables
+        entry = tables.get(table, {}).pop(cell, None)
+        if entry is not None and entry.deny and not entry.audit:
+            tables[table] = {ALL_PORTS: _DENIAL}
+        elif not tables.get(table):
+            tables.pop(table, None)
 
     def _find_lost_rules(self, table: Identity, successor: Identity) -> set[Cell]:
         """Return the cells of the DNS, HTTP and TLS rules that a table's successor lacks."""
@@ -100,7 +110,11 @@ class _Direction:
         """Return the cells in which a table lacks a limit that its successor has."""
         kept, new = self._kept, self._new
         cells = kept.cells(table) | new.cells(successor)
-        return {cell for cell in cells if (now := new.limits(successor, cell)) & kept.limits(table, cell) != now}
+        return {
+            cell
+            for cell, version in product(cells, (4, 6))
+            if (now := new.limits(successor, cell, version)) & kept.limits(table, cell, version) != now
+        }
 
     def _find_causes(self, table: Identity, cell: Cell) -> list[tuple[Identity, Cell]]:
         """Return where the entries are that allow the flows of a cell."""

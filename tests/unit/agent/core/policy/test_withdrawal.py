@@ -2,9 +2,11 @@
 
 import pytest
 
-from cilia.abi.enums import PolicyPrecedence
+from cilia.abi.enums import FamilyRule, PolicyPrecedence, TierBits
 from cilia.contracts.ids import Identity
 from cilia.contracts.tables import FIRST_PEER_SET, PolicyEntry, PolicyKey
+from cilia.model.policy.engine.verdict import StateLookup
+from services.agent.core.policy.withdrawal import without_withdrawn
 from tests.unit.agent.core.policy.fake_maps import FakePolicyMaps
 from tests.unit.agent.core.policy.test_reconciler import ALLOW, WEB, Agent, left, many, port
 from tests.unit.agent.core.policy.test_shared_sets import LIMITED, publish
@@ -48,6 +50,20 @@ async def test_full_policy_map_loses_withdrawn_permissions_and_keeps_the_others(
         assert (agent.in_force(WEB), agent.acknowledged) == (kept, [])
         assert agent.maps.kernel.version(1).revision == 4, "open flows are evaluated again"
         assert agent.reconciler.entries == agent.maps.kernel.count() == len(kept)
+
+
+def test_enforced_denial_of_one_address_family_replaces_an_audited_one():
+    def denying_ipv4(*, audit):
+        bits = TierBits.ENTRY | TierBits.PEER
+        return {
+            everything(FOE): PolicyEntry(True, bits | TierBits.BY_FAMILY | 0x100, audit=audit),
+            PolicyKey(False, Identity(FOE), FamilyRule.PROTOCOL, 3, 0): PolicyEntry(False, bits | 1),
+        }
+
+    old = denying_ipv4(audit=True)
+    kept = without_withdrawn(old, denying_ipv4(audit=False))
+    verdicts = (StateLookup(each).decide(FOE, egress=False, protocol=6, port=80) for each in (old, kept))
+    assert [each.allowed for each in verdicts] == [True, False]
 
 
 async def test_shared_set_that_outgrows_the_map_still_loses_members():
