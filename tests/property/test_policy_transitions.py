@@ -68,11 +68,15 @@ def test_keeping_all_denials_allows_pods_exactly_what_both_policies_allow(seed):
         for subject in change.pods:
             states = change.old[subject], change.new[subject]
             old, new, both = map(change.decider, (*states, PolicyChange(*states).keep_denials(None).entries))
+            stricter = change.decider(states[0], ip_version=0)
             for peer, flow in product(
                 {each.peer.identity for each in change.parties} | {Identity(Reserved.POD)}, FLOWS
             ):
                 was, now, got = old(peer, *flow), new(peer, *flow), both(peer, *flow)
                 is_kept = not was.allowed and (peer in change.pods or peer == Reserved.POD)
+                assert not got.allowed or (now.allowed and not is_kept), (subject, peer, flow)
+                if was.allowed and not stricter(peer, *flow).allowed:
+                    continue  # the other family's denial is kept for both
                 if not has_one_family(was, now):
                     assert got.allowed == (now.allowed and not is_kept), (subject, peer, flow)
                     assert not got.allowed or (got.layer7, got.is_authenticated) == (now.layer7, now.is_authenticated)
@@ -89,12 +93,16 @@ def test_denials_kept_for_lagging_peers_stop_exactly_the_flows_that_those_limit(
                 limits[egress] = {peer: each.limits_by_cell(each.table_of(subject)) for peer, each in tables.items()}
             states = change.old[subject], change.new[subject]
             old, new, kept = map(change.decider, (*states, PolicyChange(*states).keep_denials(limits).entries))
+            stricter = change.decider(states[0], ip_version=0)
             for peer in change.pods:
                 theirs = change.decider(change.new[peer])
                 for egress, protocol, port in FLOWS:
                     flow, other = (egress, protocol, port), theirs(subject, not egress, protocol, port)
                     by_cell = limits[egress].get(peer, {})
                     found = next((by_cell[each] for each in covering((protocol, port, 16)) if each in by_cell), 0)
+                    assert not (found and kept(peer, *flow).allowed) or old(peer, *flow).allowed, (subject, peer, flow)
+                    if found and old(peer, *flow).allowed and not stricter(peer, *flow).allowed:
+                        continue  # the other family's denial is kept for both
                     if not has_one_family(old(peer, *flow), new(peer, *flow), other):
                         assert peer not in lagging or (found is Limits.DENIED) == (not other.allowed)
                         expected = new(peer, *flow).allowed and (old(peer, *flow).allowed or not found)
@@ -114,7 +122,7 @@ def test_shift_and_gainers_include_every_changed_verdict_between_pods(seed):
                     assert flow[0] in change.shift.withdrawals
                 elif now.allowed and not was.allowed:
                     assert flow[0] in granted
-                    assert has_one_family(was) or {peer, OTHER_PODS} & directions[flow[0]].gainers
+                    assert {peer, OTHER_PODS} & directions[flow[0]].gainers
 
 
 @pytest.mark.parametrize("seed", sorted({*SEEDS, 11, 41}))  # those two withdraw rules that require authentication

@@ -2,7 +2,8 @@
 
 A flow between two pods passes if the client's egress and the server's ingress both allow it. If one
 end lifted its denial before the other end enforced its own, a flow that both policies deny would
-pass. Only a flow that the old entries deny is ever denied here, so no other flow notices.
+pass. Only a flow that the old entries deny is ever denied here, so no other flow notices. The
+exception is a denial of one address family, which is kept for both.
 """
 
 from collections.abc import Collection, Iterator, Mapping
@@ -65,12 +66,14 @@ class DirectionChange:
         key = self._class_of(peer), tuple(other_cells)
         if key not in self._lifted:
             old, new = self._old.table_of(peer), self._new.table_of(peer)
-            self._lifted[key] = [
-                cell
-                for cell in self._cells(peer, other_cells)
-                if self._old.limits(old, cell) is Limits.DENIED and self._new.limits(new, cell) is not Limits.DENIED
-            ]
+            self._lifted[key] = [cell for cell in self._cells(peer, other_cells) if self._is_lifted(old, new, cell)]
         return self._lifted[key]
+
+    def _is_lifted(self, old: Identity, new: Identity, cell: Cell, ip_version: int = 0) -> bool:
+        limits = self._old.limits(old, cell, ip_version)
+        if limits is Limits.FAMILY:
+            return self._is_lifted(old, new, cell, 4) or self._is_lifted(old, new, cell, 6)
+        return limits is Limits.DENIED and self._new.limits(new, cell, ip_version) is not Limits.DENIED
 
     def _cells(self, peer: Identity, other_cells: Collection[Cell]) -> list[Cell]:
         old, new = self._old.table_of(peer), self._new.table_of(peer)
