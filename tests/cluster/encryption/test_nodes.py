@@ -1,7 +1,6 @@
 """Node-to-node encryption."""
 
 import socket
-from itertools import product
 from pathlib import Path
 
 import pytest
@@ -69,7 +68,12 @@ def test_node_port_traffic_to_backend_on_another_node_is_encrypted(cluster, host
     assert [*wire.problems(), *traffic.losses()] == []
 
 
-def test_only_encryption_exempt_ports_work_without_wireguard_device(cluster, hosts):
+def call_api_port(client, address, seconds=PATIENCE_SECONDS):
+    with inside(netns_path(client.network)):
+        socket.create_connection((address, 6443), seconds).close()
+
+
+def test_only_a_nodes_own_flows_to_exempt_ports_work_without_wireguard_device(cluster, hosts):
     (pod,), (one, other) = pods_on(cluster, "node1"), hosts
     with no_clear_text(cluster), lossy_traffic((one, other), (pod, other)) as traffic:
         traffic.assert_encrypted(cluster, "node1", "node2")
@@ -77,7 +81,10 @@ def test_only_encryption_exempt_ports_work_without_wireguard_device(cluster, hos
             ip(f"-n {one.network}", [f"link del {name}" for name in devices_of(cluster, "node1")])
             traffic.assert_blocked()
             other.listen(6443)
-            for client, address in product((one, pod), other.addresses):
-                with inside(netns_path(client.network)):
-                    socket.create_connection((address, 6443), PATIENCE_SECONDS).close()
+            for address in other.addresses:
+                call_api_port(one, address)
+                with pytest.raises(OSError, match=r"timed out|unreachable"):  # it keeps its address, so it is encrypted
+                    call_api_port(pod, address, seconds=1)
         traffic.assert_encrypted(cluster, "node1", "node2")
+        for address in other.addresses:
+            call_api_port(pod, address)
