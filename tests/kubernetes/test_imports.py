@@ -116,7 +116,7 @@ async def test_applied_kubernetes_objects_are_imported_with_one_status_write(
         return {(each["involvedObject"]["name"], each["reason"]) for each in found}
 
     await wait_until(lambda: asyncio.to_thread(lambda: ("db", "Refused") in events()))
-    assert await asyncio.to_thread(events) == {("db", "Refused"), ("edge", "PartlyServed")}
+    assert await asyncio.to_thread(events) == {("db", "Refused"), ("edge", "PartlyServed"), ("external", "OutsideOnly")}
     written = [each["objectRef"] for each in apiserver.audit() if each["verb"] == "patch"]
     names = sorted(each["name"] for each in written if each.get("subresource") == "status")
     assert [name for name in names if name != "public"] == ["bare", "bare", "db", "db", "local"]
