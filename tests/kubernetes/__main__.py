@@ -33,6 +33,7 @@ from tools.tree import ROOT
 TESTS: Final = Path(__file__).parent
 SCENARIOS: Final = TESTS / "scenarios"
 KUBEADM: Final = TESTS / "kubeadm"
+UPSTREAM: Final = TESTS / "upstream"
 KUBEADM_PARTS: Final = ("defaults", "servers", "lifecycle", "replacement", "pinned", "rendered", "mesh")
 """Modules whose tests make their own clusters."""
 
@@ -45,7 +46,12 @@ def run_pytest(cluster: str, *arguments: str | Path, variable: str = "LABORATORY
 
 def check_api(_: KubernetesCluster) -> bool:
     """Run the tests that need no nodes."""
-    return run_pytest("", TESTS, f"--ignore={SCENARIOS}", f"--ignore={KUBEADM}")
+    return run_pytest("", TESTS, *(f"--ignore={each}" for each in (SCENARIOS, KUBEADM, UPSTREAM)))
+
+
+def check_upstream(cluster: KubernetesCluster) -> bool:
+    """Check our lists of upstream's specs against their build, and then run the specs."""
+    return all((run_pytest("", UPSTREAM), check_conformance(cluster)))
 
 
 def check_scenarios(names: str, cluster: KubernetesCluster) -> bool:
@@ -78,7 +84,7 @@ PARTS: Final[dict[str, Callable[[KubernetesCluster], bool]]] = {
     "gateway": partial(check_scenarios, "gateway"),
     "dns": partial(check_scenarios, "dns"),  # before upstream, which installs its own kube-dns
     "protection": partial(check_scenarios, "protection"),
-    "upstream": check_conformance,
+    "upstream": check_upstream,
     "entity": partial(check_scenarios, "api_entity"),
     "host-firewall": partial(check_scenarios, "host_firewall"),
     "bgp": partial(check_scenarios, "bgp"),

@@ -338,7 +338,7 @@ SUITES: Final = _with_paths(
         "python -m tests.kubernetes --allow-skip --api-only",
         minutes=14,
         tests=("tests/kubernetes",),
-        excluded=("tests/kubernetes/scenarios", "tests/kubernetes/kubeadm"),
+        excluded=("tests/kubernetes/scenarios", "tests/kubernetes/kubeadm", "tests/kubernetes/upstream"),
     ),
     Suite(
         "protection",
@@ -418,7 +418,7 @@ SUITES: Final = _with_paths(
         "faults single maintenance release",
         minutes=60,
         in_ci=InCi.NEVER,
-        tests=("tests/kubernetes/scenarios",),
+        tests=("tests/kubernetes/scenarios", "tests/kubernetes/upstream"),
         packages=("runtimes", "bgp", "http"),
     ),
     Suite(
