@@ -331,6 +331,13 @@ NamePatterns = tuple[tuple[str, int], ...]
 NO_NAMES: Final[NamePatterns] = ((".", 0),)
 """The patterns of a DNS rule that allows nothing, and only makes a pod learn from its lookups."""
 DOMAIN_NAMES_PROTOCOL: Final = DNS_PROTOCOLS[17]
+NAMES_SHIFT: Final = 8
+"""The position of the 16 bits of ``TIER_NAMES`` in a precedence (bpf/maps/policy.h)."""
+
+
+def family_port_of(bits: int, ip_version: int) -> int:
+    """Return the port of the entry that may replace one with ``TIER_BY_FAMILY`` in one family."""
+    return 2 * (int(bits) >> NAMES_SHIFT & 0xFFFF) + (ip_version == 6)
 
 
 class PolicyEntry(Row, frozen=True):

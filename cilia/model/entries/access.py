@@ -23,6 +23,7 @@ from cilia.contracts.tables import (
     PROXY_PROTOCOL,
     PolicyEntry,
     PolicyKey,
+    family_port_of,
 )
 
 Cell = tuple[int, int, int]
@@ -34,8 +35,6 @@ ALL_PORTS: Final[Cell] = (0, 0, 0)
 WILDCARD: Final = Identity(0)
 NO_TABLE: Final = Identity(-1)
 """The table of a peer to which only the entries of WILDCARD apply."""
-NAMES_SHIFT: Final = 8
-"""The position of ``TierBits.NAMES`` in a precedence."""
 
 _REAL_PROTOCOLS: Final = {pseudo: real for real, pseudo in DNS_PROTOCOLS.items()} | {
     PROXY_PROTOCOL: int(IpProtocol.TCP)
@@ -62,11 +61,6 @@ class Limits(IntFlag):
 def gives_verdict(cell: Cell) -> bool:
     """Return False for the entries of pseudo-protocols, which only supplement a verdict."""
     return cell[0] not in _REAL_PROTOCOLS and cell[0] != FamilyRule.PROTOCOL
-
-
-def family_port_of(bits: int, ip_version: int) -> int:
-    """Return the port of the entry that may replace an entry with ``BY_FAMILY`` in one family."""
-    return 2 * (int(bits & TierBits.NAMES) >> NAMES_SHIFT) + (ip_version == 6)
 
 
 def covering(cell: Cell) -> Iterator[Cell]:

@@ -32,10 +32,10 @@ from cilia.contracts.tables import (
     PolicyEntry,
     PolicyKey,
     PolicyObject,
+    family_port_of,
     policy_cookie,
     policy_name,
 )
-from cilia.model.entries.access import family_port_of
 from cilia.model.policy.engine.mapstate import AUDITED_DEFAULT, NEEDS_AUTH
 from cilia.model.policy.engine.tier_entries import FAMILY_PROTOCOL, decode_entry, name_list_of
 from cilia.model.policy.explain.clauses import describe_clause, split_rule

@@ -11,9 +11,8 @@ from msgspec.structs import replace
 
 from cilia.abi.enums import FamilyRule, TierBits
 from cilia.contracts.protocols import IpProtocol
-from cilia.contracts.tables import DNS_PROTOCOLS, DOMAIN_NAMES_PROTOCOL, PolicyEntry
+from cilia.contracts.tables import DNS_PROTOCOLS, DOMAIN_NAMES_PROTOCOL, NAMES_SHIFT, PolicyEntry, family_port_of
 from cilia.model.dns.resolv_conf import DNS_PORT
-from cilia.model.entries.access import NAMES_SHIFT, family_port_of
 from cilia.model.policy.engine.mapstate import (
     AUDITED_DEFAULT,
     AUTH_FAILS,

@@ -20,9 +20,9 @@ from cilia.contracts.tables import (
     PROXY_PROTOCOL,
     PolicyEntry,
     PolicyKey,
+    family_port_of,
 )
 from cilia.model.dns.patterns import matches
-from cilia.model.entries.access import family_port_of
 from cilia.model.policy.engine.mapstate import (
     ANY_PEER,
     AUDITED_DEFAULT,
