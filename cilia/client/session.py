@@ -22,7 +22,7 @@ from cilia.contracts.names import is_label
 from cilia.contracts.principals import ANONYMOUS
 from cilia.contracts.tables import ENDPOINTS, NODES, STALE_NODES, Endpoint, Node, Staleness, Table, with_agents
 from cilia.flows.relay.live import in_background, observe
-from cilia.runtime.errors import BadInput, Failure, Refused, Unavailable, Unknown
+from cilia.runtime.errors import BadInput, Failure, NoResponders, Refused, Unavailable, Unknown
 from cilia.table.subscriber import ALL, TableSubscriber
 from cilia.table.wire import BLOCK_ROWS
 
@@ -38,6 +38,10 @@ LOOKUP_SECONDS = 2.0
 """Timeout for optional lookups, without which the caller can continue."""
 CHANGE_SECONDS = 60.0
 """Timeout for a policy change. Parsing thousands of policies takes seconds, or more under load."""
+RETURN_SECONDS: Final = 5.0
+"""Time that a change waits for an absent component. It exceeds the longest pause between two
+attempts to reconnect."""
+_RESEND_SECONDS: Final = 0.25
 MAX_READ_PERIODS: Final = 24
 MAX_SUGGESTED: Final = 5000
 """Maximum number of endpoints that are read to suggest a correction for a misspelt name."""
@@ -115,7 +119,15 @@ class Session:
         return await lookup_or_warn(self.reporter.warn, what, asking)
 
     async def change(self, call: Call[Q, R], message: Q) -> R:
-        """Send a change of stored objects, which may take long."""
+        """Send a change of stored objects, which may take long.
+
+        A component that restarts or reconnects to NATS gets :data:`RETURN_SECONDS` to return. A
+        request without a responder was not delivered, so it is safe to send again.
+        """
+        for _ in range(round(RETURN_SECONDS / _RESEND_SECONDS)):
+            with suppress(NoResponders):
+                return await self.call(call, message, timeout=CHANGE_SECONDS)
+            await asyncio.sleep(_RESEND_SECONDS)
         return await self.call(call, message, timeout=CHANGE_SECONDS)
 
     async def call_node(self, node: NodeName, call: Call[Q, R], message: Q, timeout: float = 15.0) -> R:

@@ -294,3 +294,20 @@ async def test_cli_queries_each_control_plane_replica_individually() -> None:
             await here.call_replicas(PROCESS_SETTINGS_SET.of("policy"), ChangeSettings({"x": "1"}))
     finally:
         await end(*serving)
+
+
+@in_fake_time
+async def test_change_waits_five_seconds_for_component_that_reconnects() -> None:
+    broker = Broker()
+    here = Session(broker.bus(), "test")
+    call, request = PROCESS_SETTINGS_GET.of("policy"), Empty()
+    with pytest.raises(Unavailable, match="no running instance"):
+        await here.change(call, request)
+    assert now() == 5.0
+    change = asyncio.create_task(here.change(call, request))
+    await asyncio.sleep(4)
+    serving = asyncio.create_task(serve_alone(broker.bus(), "policy", RunningSettings("a", ReplicaConfig()).calls()))
+    try:
+        assert (await change).process == "a"
+    finally:
+        await end(serving)
