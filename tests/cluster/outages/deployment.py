@@ -47,6 +47,7 @@ class Deployment(ExitStack):
             can_mesh=True,
             hubble=hubble_with_history(name),
             agent_settings={"proxy-envoy": str(envoy_path()), "names-enabled": "true", "names-upstreams": "none"},
+            service_settings={"loadbalancer": {"external-networks": "192.0.2.0/24"}},
             forks=True,
         )
         self.callback(self.cluster.down)
