@@ -268,7 +268,7 @@ def _store_secrets(arguments: argparse.Namespace, secrets: Collection[Secret], *
 async def _send_requests(session: Session, call: Call[Q, SecretChanged], requests: Iterable[Q], output: Output) -> None:
     results = []
     for request in requests:
-        results.append(changed := await session.call(call, request))
+        results.append(changed := await session.change(call, request))
         if not output.is_data:
             say(f"{changed.action:<9} Secret/{changed.name}")
         for text in changed.warnings:
