@@ -42,8 +42,7 @@ class Request:
     Attributes:
         lasts_seconds: The lifetime of a watch, which is added to the request timeout.
         fence: Returns True if the request may still be sent. It is called before each attempt.
-        is_eviction: Status 429 means that a disruption budget refuses it, so other requests need
-            not wait.
+        is_eviction: Status 429 means that a disruption budget refuses it, so it is not repeated.
     """
 
     method: str
@@ -72,7 +71,6 @@ class Client:
         self._credentials, self._read_at = credentials, self._clock()
         self._reading = asyncio.Lock()
         self._servers = ServerChoice()
-        self._not_before = 0.0
 
     async def call(self, request: Request, answer: type[T]) -> T:
         """Send a request and decode the response.
@@ -110,8 +108,10 @@ class Client:
     async def _send(self, request: Request) -> tuple[str, aiohttp.ClientResponse]:
         """Send a request. Retry only if it is certain that no server has processed it."""
         problem: Exception = ApiUnreachable(str(request))
+        delay = 0.0
         for _ in range(2 * (len(self._credentials.servers) - 1) + ATTEMPTS):
-            await asyncio.sleep(max(0.0, self._not_before - self._clock()))
+            await asyncio.sleep(delay)
+            delay = 0.0
             await self._reload_credentials(older_than=self._clock() - CREDENTIALS_SECONDS)
             server = await self._servers.choose(self._credentials)
             name, began = self._servers.name_of(server, self._credentials), self._clock()
@@ -134,7 +134,7 @@ class Client:
             if response.status == HTTPStatus.UNAUTHORIZED:
                 await self._reload_credentials(older_than=began)
             elif response.status == HTTPStatus.TOO_MANY_REQUESTS and not request.is_eviction:
-                self._not_before = self._clock() + _retry_after(response)
+                delay = _retry_after(response)  # other requests may have another priority level
             else:
                 if isinstance(problem, ApiUnreachable):
                     self._servers.fail_over(server)

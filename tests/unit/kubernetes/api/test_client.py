@@ -71,6 +71,16 @@ async def test_kubernetes_client_honours_retry_after_on_429(api: FakeApiServer) 
         assert len(api.calls) == 2
 
 
+async def test_429_delays_only_the_request_that_was_refused(api: FakeApiServer) -> None:
+    api.refuse("list", "namespaces", 429, retry_after=30)
+    async with connect_api(ApiConfig(kubeconfig=str(api.kubeconfig))) as client:
+        refused = asyncio.create_task(client.call(LIST, Page))
+        await asyncio.sleep(0.3)
+        async with asyncio.timeout(10):
+            await client.call(LIST, Page)
+        assert (len(api.calls), refused.cancel()) == (2, True)
+
+
 async def test_kubernetes_client_does_not_retry_write_that_may_have_been_applied(api: FakeApiServer) -> None:
     api.refuse("create", "namespaces", 504)
     async with connect_api(ApiConfig(kubeconfig=str(api.kubeconfig))) as client:
