@@ -9,6 +9,7 @@ from pathlib import Path
 from typing import Final
 
 import msgspec
+from msgspec.structs import replace
 
 from cilia.contracts.principals import Role
 from cilia.runtime.concurrency.notify import finishes_within
@@ -103,7 +104,15 @@ class LocalServers:
             await asyncio.gather(self._etcd.stop(), self._nats.stop())
         await self._renew_certificates(record)
         self._run_nats(record)
-        await (self._run_etcd(record, member) if member else self._etcd.stop())
+        if member is None:
+            await self._etcd.stop()
+            return
+        lacks_data = not await self._run_etcd(record, member)
+        if lacks_data != member.lacks_data:
+            members = (replace(each, lacks_data=lacks_data) if each == member else each for each in record.members)
+            await self._context.records.write(stored, replace(record, members=tuple(members)))
+            if lacks_data:
+                log.warning("%s has lost the data of this node's etcd member", self._config.state_directory)
 
     async def _check_etcd(self, record: Record) -> None:
         address, is_running = self._config.ipv4, bool(self._etcd.running)
@@ -142,7 +151,8 @@ class LocalServers:
         write_changed(directory, {"server.conf": text.encode()})
         self._nats.run(record.epoch)
 
-    async def _run_etcd(self, record: Record, member: Member) -> None:
+    async def _run_etcd(self, record: Record, member: Member) -> bool:
+        """Run this node's member. Return False if its data is missing."""
         is_founder, is_restored = record.phase in (Phase.NEW, Phase.REBUILT), record.phase is Phase.RESTORED
         may_be_empty = is_founder or member.is_learner
         if not self._data.belongs_to(member.token) and (may_be_empty or is_restored):
@@ -151,7 +161,7 @@ class LocalServers:
         if not (self._data.belongs_to(member.token) and (may_be_empty or self._data.has_data)):
             # A voter that forgets its log breaks Raft. The leader removes it, and adds a learner.
             await self._etcd.stop()
-            raise FileNotFoundError(f"{self._config.state_directory} has lost the data of this node's etcd member")
+            return False
         peers = ",".join(f"{each.address}={self._config.peer_url(each.address)}" for each in record.members)
         self._etcd.run(
             member.token or record.epoch,
@@ -159,6 +169,7 @@ class LocalServers:
             f"--initial-cluster-token={record.epoch}",
             f"--initial-cluster-state={'new' if is_founder else 'existing'}",
         )
+        return True
 
 
 class DataDirectory:

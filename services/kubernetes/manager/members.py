@@ -163,7 +163,7 @@ class Members:
 
     def _state_of(self, member: Member, health: Health) -> MemberState:
         pods = [each for each in self._running() if each.status.address == member.address]
-        is_up = bool(pods) or self._inventory.is_reachable(member.node, member.address)
+        is_up = not member.lacks_data and (bool(pods) or self._inventory.is_reachable(member.node, member.address))
         return MemberState(
             address=member.address,
             is_learner=member.is_learner,

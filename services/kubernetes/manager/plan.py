@@ -32,7 +32,7 @@ class MemberState:
     is_ready: bool = False
     """That pod's own manager sees a quorum."""
     gone_seconds: float | None = None
-    """Time since its Node was deleted or became unreachable; None if the Node is up."""
+    """Time since its Node was deleted, became unreachable or lost its data; otherwise None."""
 
 
 class Action(StrEnum):
@@ -104,7 +104,7 @@ def reason_to_rebuild(
         return ""
     gone = [each.address for each in voters if each.gone_seconds is not None and each.gone_seconds >= rebuild_seconds]
     if 2 * len(gone) >= len(voters) and not is_adopted:
-        return f"the nodes at {', '.join(gone)} are unreachable or deleted"
+        return f"the nodes at {', '.join(gone)} are unreachable or deleted, or have lost their data"
     return (
         f"it has had no quorum for {down_seconds:.0f} s" if down_seconds >= max(BROKEN_SECONDS, rebuild_seconds) else ""
     )

@@ -48,6 +48,8 @@ class Member(Struct, frozen=True, kw_only=True):
     id: int = 0
     """etcd's ID of the member; 0 until the cluster has reported it."""
     is_learner: bool = False
+    lacks_data: bool = False
+    """Its node's manager finds no data of this membership, as after the node was reimaged."""
 
 
 class Record(Struct, frozen=True, kw_only=True):

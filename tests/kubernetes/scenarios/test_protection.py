@@ -22,7 +22,7 @@ from tests.kubernetes.scenarios.manifests import PORT, admit, manifest, of_app, 
 from tests.kubernetes.scenarios.namespace import SECONDS
 from tests.kubernetes.scenarios.test_dns import DNS_RULE, coredns  # noqa: F401
 
-pytestmark = pytest.mark.timeout(3000)  # each rebuild waits three minutes for the lost member
+pytestmark = pytest.mark.timeout(1500)
 
 IMAGE = "localhost/nginx-curl:1"
 WORLD_PORT = 8005
