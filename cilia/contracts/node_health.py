@@ -5,6 +5,8 @@ An agent returns its probe results in the field ``health`` of its ``status`` res
 describes the probes.
 """
 
+from collections import Counter
+from collections.abc import Iterable
 from enum import StrEnum
 from typing import Final
 
@@ -61,6 +63,15 @@ class NodeHealth(Message, frozen=True):
     peers: tuple[PeerHealth, ...]
     endpoint_error: str = ""
     """Reason why this node's health endpoint does not work; empty if it does."""
+
+
+def find_unreachable(rows: Iterable[NodeHealth | None]) -> set[NodeName]:
+    """Return the nodes that most of some agents have probed in vain, and none with success."""
+    present = [row for row in rows if row]
+    probed = [cell for row in present for cell in row.peers if cell.state is not Reachability.PENDING]
+    replying = {cell.node for cell in probed if cell.round_trip_ms or cell.state is not Reachability.UNREACHABLE}
+    counts = Counter(cell.node for cell in probed)
+    return {node for node, count in counts.items() if 2 * count > len(present)} - replying
 
 
 class ProbeCluster(Message, frozen=True):

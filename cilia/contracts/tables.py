@@ -106,7 +106,7 @@ class Staleness(Row, frozen=True):
     since_ns: int
     """Unix time in ns of the last heartbeat, or of the moment when ipam began to wait for one."""
     dead_after_seconds: float = 0.0
-    """Seconds without a heartbeat after which the node is declared dead and removed; 0: never.
+    """Seconds without a heartbeat after which an unreachable node is removed; 0: never.
 
     Time counts only while ipam receives heartbeats from at least half of the nodes.
     """

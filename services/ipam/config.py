@@ -31,9 +31,9 @@ class Config(ReplicaConfig, frozen=True, kw_only=True):
     keeps its blocks and endpoints.
     """
     dead_seconds: float = 7200.0
-    """Time without a heartbeat after which a node is removed with its blocks and endpoints. Time
-    counts only while at least half of the nodes send heartbeats. It must exceed ``stale_seconds``.
-    If 0, silent nodes are never removed.
+    """Time without a heartbeat after which a node that other nodes cannot reach is removed, with
+    its blocks and endpoints. A Kubernetes node stays as long as its Node. Time counts only while at
+    least half of the nodes send heartbeats. It must exceed ``stale_seconds``, or be 0 for never.
     """
     encryption: Literal["keep", "off", "pods", "nodes"] = "keep"
     """Traffic to encrypt with WireGuard: ``pods`` for traffic between pods of different nodes,

@@ -5,6 +5,7 @@ etcd is written only when a node's heartbeats stop or resume.
 
 import asyncio
 import logging
+import random
 import time
 from collections.abc import Callable, Container, Iterable, Mapping, Sequence
 from contextlib import suppress
@@ -16,11 +17,14 @@ from msgspec import Raw
 
 from cilia.bus import Bus
 from cilia.bus.rpc.calls import Calls, serve_alone
+from cilia.bus.rpc.fanout import Fanout
+from cilia.contracts.agent import AGENT_STATUS, AgentStatus
 from cilia.contracts.builds import Build, BuildGroup, group_by_build
 from cilia.contracts.ids import Incarnation, NodeName, history_of
 from cilia.contracts.ipam import IPAM_HEARTBEAT, Heartbeat
 from cilia.contracts.keys import Keys
 from cilia.contracts.messages import Empty
+from cilia.contracts.node_health import find_unreachable
 from cilia.contracts.summaries import IPAM_SUMMARIES, MAX_SUMMARY_BYTES, ListSummaries, SummarizedCall, SummaryPage
 from cilia.contracts.tables import Staleness
 from cilia.runtime.diagnostics.metrics import counter
@@ -38,6 +42,8 @@ MARKS_PER_BATCH: Final = 128
 """Number of stale marks that are written or deleted per batch. Thousands would block the loop."""
 OVERDUE_FRACTION: Final = 0.4
 """Share of ``stale_seconds`` after which a heartbeat is overdue. Agents send one every third."""
+WITNESSES: Final = 5
+"""Number of agents whose probes decide whether a silent node is also unreachable."""
 PAGE_BYTES: Final = 512 << 10
 """Half of the default ``max_payload`` of NATS."""
 
@@ -96,7 +102,7 @@ class LivenessCounters:
 
     fell_silent: int = counter("nodes that became stale because their heartbeats stopped")
     returned: int = counter("stale nodes that resumed sending heartbeats")
-    declared_dead: int = counter("nodes removed after dead_seconds without a heartbeat")
+    declared_dead: int = counter("unreachable nodes removed after dead_seconds without a heartbeat")
 
 
 @dataclass(slots=True)
@@ -192,9 +198,10 @@ class Heartbeats:
             try:
                 for first in range(0, len(marks), MARKS_PER_BATCH):
                     await self._write_marks(marks[first : first + MARKS_PER_BATCH])
-                for step in steps:
-                    if isinstance(step, RemoveDead):
-                        await self._declare_dead(step)
+                overdue = [step for step in steps if isinstance(step, RemoveDead) and self._may_expire(step.node)]
+                unreachable = await self._find_unreachable() if overdue else ()
+                for step in (step for step in overdue if step.node in unreachable):
+                    await self._declare_dead(step)
             except (Unavailable, Refused) as error:  # the next sweep repeats these steps
                 log.warning("failed to record which nodes have stopped sending heartbeats, will retry: %s", error)
 
@@ -235,7 +242,7 @@ class Heartbeats:
         match step:
             case MarkStale(node, seconds):
                 since_ns = self.wall_ns() - int(seconds * 1e9)
-                dead_seconds = 0.0 if self._is_reserved(node) else self.dead_seconds
+                dead_seconds = self.dead_seconds if self._may_expire(node) else 0.0
                 mark = put(key, msgspec.json.encode(Staleness(since_ns, dead_seconds)))
                 return Txn((self.leader_fence, present(self.keys.node(node)), absent(key)), (mark,))
             case ClearStale():
@@ -243,13 +250,19 @@ class Heartbeats:
             case _:
                 assert_never(step)
 
-    def _is_reserved(self, node: NodeName) -> bool:
-        """Return True for an absent node that keeps its blocks until its Node is deleted."""
-        return node in self.cache.absent and bool(self.cache.nodes[node].in_kubernetes)
+    def _may_expire(self, node: NodeName) -> bool:
+        """Return False for a Kubernetes node, which stays until its Node is deleted."""
+        return node in self.cache.nodes and not self.cache.nodes[node].in_kubernetes
+
+    async def _find_unreachable(self) -> set[NodeName]:
+        live = sorted(self.cache.agents - self.cache.stale.keys())
+        chosen = random.sample(live, min(len(live), WITNESSES))
+        outcomes = await Fanout(self.bus, AGENT_STATUS, Empty()).gather(chosen, self._liveness.sweep_seconds)
+        return find_unreachable(each.health for each in outcomes.values() if isinstance(each, AgentStatus))
 
     async def _declare_dead(self, dead: RemoveDead) -> None:
         mark = self.cache.stale.get(dead.node)
-        if mark is None or self._is_reserved(dead.node):
+        if mark is None:
             return
         conditions = (self.leader_fence, unchanged(self.keys.stale_node(dead.node), mark.revision))
         removed = await self.removal.remove(dead.node, conditions=conditions)
@@ -257,7 +270,7 @@ class Heartbeats:
             return
         self.counters.declared_dead += 1
         log.error(
-            "node %s is declared dead: no heartbeat for %.0f s; removed its blocks and endpoints",
+            "node %s is declared dead: unreachable, and no heartbeat for %.0f s; removed its blocks and endpoints",
             dead.node,
             dead.silent_seconds,
         )

@@ -1,11 +1,11 @@
 """Decides from missed heartbeats when a node is stale or dead. No I/O.
 
 A silent node is first reported as *stale*, which is only informational. Much later, it is declared
-*dead* and removed. A control-plane fault must not cause that removal, so the timer that measures a
-node's silence:
+*dead* and removed, if it is also unreachable. A control-plane fault must not cause that removal, so
+the timer that measures a node's silence:
 
-- restarts after a leader change, a stall of this process, or a NATS outage; - pauses while
-heartbeats arrive from fewer than half of the nodes.
+- restarts after a leader change, a stall of this process, or a NATS outage;
+- pauses while heartbeats arrive from fewer than half of the nodes.
 """
 
 from collections.abc import Collection, Set
@@ -39,7 +39,7 @@ class ClearStale:
 
 @dataclass(frozen=True, slots=True)
 class RemoveDead:
-    """Instruction to remove a node."""
+    """Instruction to remove a node, unless other nodes still reach it."""
 
     node: NodeName
     silent_seconds: float

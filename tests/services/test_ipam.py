@@ -1,13 +1,15 @@
 import asyncio
 import re
-from collections.abc import Awaitable, Callable
-from contextlib import suppress
+from collections.abc import AsyncIterator, Awaitable, Callable
+from contextlib import asynccontextmanager, suppress
 from ipaddress import ip_network
 
 import msgspec
 import pytest
 from msgspec import structs
 
+from cilia.bus.rpc.calls import serve_node
+from cilia.contracts.agent import AGENT_STATUS, AgentStatus
 from cilia.contracts.ids import EndpointId, Identity, Incarnation, NodeName
 from cilia.contracts.ipam import (
     Granted,
@@ -25,6 +27,8 @@ from cilia.contracts.tables import Endpoint
 from cilia.runtime.errors import BadConfig, Refused
 from laboratory.programs.services import Harness
 from laboratory.requests import ask, publish, register
+from tests.fakes.clock import end
+from tests.fakes.probes import probing_agent
 
 SMALL = {"pools": "default=10.244.0.0/24/26"}
 DUAL = {"pools": "default=10.244.0.0/16/26,six=fd00::/48/64"}
@@ -51,6 +55,20 @@ async def until(
 
 async def beat(stage: Harness, node: Registered) -> None:
     await ask(stage.bus, "ipam", "heartbeat", Heartbeat(node.node.name, node.incarnation), Empty)
+
+
+@asynccontextmanager
+async def witnessing(stage: Harness, name: str, *, unreachable: str) -> AsyncIterator[None]:
+    """Respond as the agent of a node whose probes of another node fail."""
+
+    async def status(_: Empty) -> AgentStatus:
+        return probing_agent(name, unreachable=[unreachable])
+
+    task = asyncio.create_task(serve_node(stage.bus, NodeName(name), AGENT_STATUS.handled_by(status)))
+    try:
+        yield
+    finally:
+        await end(task)
 
 
 async def grow(stage: Harness, node: Registered) -> str:
@@ -170,7 +188,11 @@ async def test_node_without_heartbeats_keeps_its_resources_when_marked_stale(sta
 
 
 async def test_node_is_removed_after_long_time_without_heartbeats(stage: Harness) -> None:
-    async with stage.inside("ipam", **DYING, **SMALL), stage.inside("identity"):
+    async with (
+        stage.inside("ipam", **DYING, **SMALL),
+        stage.inside("identity"),
+        witnessing(stage, "n1", unreachable="n2"),
+    ):
         kept, dead = await register(stage.bus, "n1"), await register(stage.bus, "n2", "192.0.2.2")
         await publish(stage.bus, "n2", 7, dead.incarnation, "app=web")
         await until(stage.nodes, {"n1"}, meanwhile=lambda: beat(stage, kept))
@@ -195,7 +217,7 @@ async def test_orphaned_endpoints_are_reported_and_then_removed(stage: Harness) 
 
 
 async def test_returning_node_regains_its_ipv4_and_ipv6_pod_cidrs(stage: Harness) -> None:
-    async with stage.inside("ipam", **DYING, **DUAL):
+    async with stage.inside("ipam", **DYING, **DUAL), witnessing(stage, "n2", unreachable="n1"):
         other, first = await register(stage.bus, "n2", "192.0.2.2"), await register(stage.bus, "n1", pool6="six")
         await grow(stage, first)
         blocks = (await register(stage.bus, "n1")).node.pod_cidrs
@@ -206,7 +228,10 @@ async def test_returning_node_regains_its_ipv4_and_ipv6_pod_cidrs(stage: Harness
 
 
 async def test_pod_cidrs_of_removed_node_are_reassigned_only_as_last_resort(stage: Harness) -> None:
-    async with stage.inside("ipam", **DYING, pools="default=10.244.0.0/25/26"):
+    async with (
+        stage.inside("ipam", **DYING, pools="default=10.244.0.0/25/26"),
+        witnessing(stage, "n2", unreachable="n1"),
+    ):
         other, absent = await register(stage.bus, "n2", "192.0.2.2"), await register(stage.bus, "n1")
         await until(stage.nodes, {"n2"}, meanwhile=lambda: beat(stage, other))
         assert await grow(stage, other) == absent.node.pod_cidrs[0]

@@ -7,6 +7,7 @@ from cilia.client.status.report import Check, Level
 from cilia.client.status.responses import StatusResponses
 from cilia.contracts.agent import AgentState, AgentStatus, LoopName, LoopStatus
 from cilia.contracts.ids import NodeName
+from cilia.contracts.node_health import find_unreachable
 from cilia.contracts.tables import Staleness
 from cilia.runtime.errors import Failure, Refused
 from cilia.runtime.text.lists import join_few
@@ -35,8 +36,13 @@ def check_agents(survey: StatusResponses, now_ns: int) -> Iterator[Check]:
     if survey.summarized:
         source = f"{count(survey.summarized, 'agent')} shown as of the latest heartbeat; --fresh queries every agent"
         yield Check("heartbeats", Level.OK, source)
+    unreachable = find_unreachable(each.health for each in responses.values()) if survey.stale else ()
+    stale = {
+        node: describe_staleness(node, mark, now_ns, is_unreachable=node in unreachable)
+        for node, mark in survey.stale.items()
+    }
     for node in unready:
-        yield Check(node, Level.ERROR, _describe_problem(node, survey.agents[node], survey.stale.get(node), now_ns))
+        yield Check(node, Level.ERROR, _describe_problem(survey.agents[node], stale.get(node, "")))
     if absent := [name for name, row in (survey.nodes or {}).items() if row.is_absent]:
         text = (
             f"the pods on {join_few(absent)} are unknown since etcd was rebuilt, so new pods and pods with changed "
@@ -46,34 +52,27 @@ def check_agents(survey: StatusResponses, now_ns: int) -> Iterator[Check]:
     if len({each.settings for each in responses.values()} - {""}) > 1:
         yield Check("agents", Level.WARNING, "settings differ between nodes: see 'cilia config diff'")
     for node, response in responses.items():
-        if node in survey.stale:
-            yield Check(node, Level.WARNING, describe_staleness(node, survey.stale[node], now_ns))
+        if node in stale:
+            yield Check(node, Level.WARNING, stale[node])
         yield from (Check(node, Level.WARNING, remark) for remark in _agent_warnings(response))
 
 
-def _describe_problem(node: NodeName, response: AgentStatus | Failure, staleness: Staleness | None, now_ns: int) -> str:
+def _describe_problem(response: AgentStatus | Failure, staleness: str) -> str:
     if isinstance(response, AgentStatus):
         return f"{response.state}: {response.ailment or 'its tables are not synced yet'}"
     if isinstance(response, Refused):
         return response.problem.message
-    if staleness is not None:
-        return describe_staleness(node, staleness, now_ns)
-    return "its agent is not responding; the data plane keeps its last state"
+    return staleness or "its agent is not responding; the data plane keeps its last state"
 
 
-def describe_staleness(name: NodeName, staleness: Staleness, now_ns: int) -> str:
-    """Describe for how long a node has been stale, the effect, and when the node is removed."""
-    silent = format_age((now_ns - staleness.since_ns) / 1e9)
-    after = format_age(staleness.dead_after_seconds)
-    end = (
-        f"the node is removed after {after} without a heartbeat"
-        if staleness.dead_after_seconds
-        else "the node is never removed automatically"
-    )
-    return (
-        f"{name} is stale: no heartbeat for {silent}. The data plane keeps its last state; {end}; "
-        f"'cilia node delete {name}' removes it now"
-    )
+def describe_staleness(name: NodeName, staleness: Staleness, now_ns: int, *, is_unreachable: bool) -> str:
+    """Describe for how long a node has been stale, the effect, and what to do."""
+    silent = f"{name} is stale: no heartbeat for {format_age((now_ns - staleness.since_ns) / 1e9)}"
+    if not is_unreachable:
+        return f"{silent}. The data plane keeps its last state; check the node's agent"
+    after = staleness.dead_after_seconds
+    end = f"It is removed after {format_age(after)}" if after else "It is never removed automatically"
+    return f"{silent}, and other nodes cannot reach it. {end}; 'cilia node delete {name}' removes it now"
 
 
 def _agent_warnings(agent: AgentStatus) -> Iterator[str]:

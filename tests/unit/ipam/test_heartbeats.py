@@ -10,6 +10,8 @@ from unittest.mock import Mock
 import msgspec
 import pytest
 
+from cilia.bus.rpc.calls import serve_node
+from cilia.contracts.agent import AGENT_STATUS, AgentStatus
 from cilia.contracts.ids import Incarnation, NodeName
 from cilia.contracts.ipam import Heartbeat, RegisterNode
 from cilia.contracts.keys import Keys
@@ -27,6 +29,7 @@ from services.ipam.removal import NodeRemover
 from tests.fakes.bus import Broker, FakeBus
 from tests.fakes.clock import end, in_fake_time, now, settle
 from tests.fakes.etcd import FakeEtcd
+from tests.fakes.probes import probing_agent
 
 KEYS = Keys("test")
 STALE, DEAD, HOUR = 30.0, 7200.0, 3600.0
@@ -44,18 +47,20 @@ class Cluster:
         self.etcd.set(KEYS.pool("default"), msgspec.json.encode(Pool("10.244.0.0/16", 26)))
         self.lead("a")
         self.silent: set[NodeName] = set()
+        self.replying: set[NodeName] = set()
+        """The silent nodes whose kernels still answer probes."""
         self.refused: list[NodeName] = []
         self.members: dict[NodeName, Incarnation] = {}
 
     def lead(self, replica: str) -> None:
         self.etcd.set(KEYS.leader("ipam"), replica.encode())
 
-    async def register(self, *names: NodeName) -> None:
+    async def register(self, *names: NodeName, in_kubernetes: bool = False) -> None:
         cache = IpamCache(KEYS)
         apply_events(cache, Reset(self.etcd.revision, tuple(self.etcd.records.values())), Unreadable())
         for at, name in enumerate(names):
             entered = await BlockAllocator(self.etcd, KEYS, cache, Random(1)).register(
-                RegisterNode(name, f"192.0.2.{at}")
+                RegisterNode(name, f"192.0.2.{at}", in_kubernetes=name if in_kubernetes else "")
             )
             self.members[name] = entered.incarnation
             self.etcd.set(KEYS.endpoint(name, 1), b"{}")  # type: ignore[arg-type]
@@ -63,6 +68,12 @@ class Cluster:
     async def beat(self, name: NodeName, seconds: float = 2.0) -> None:
         bus, message = self.broker.bus(), Heartbeat(name, self.members[name])
         await bus.request(bus.subjects.request("ipam", "heartbeat"), message, Empty, timeout=seconds)
+
+    async def probe_results(self, name: NodeName) -> None:
+        async def status(_: Empty) -> AgentStatus:
+            return probing_agent(name, unreachable=self.silent - self.replying, impaired=self.replying)
+
+        await serve_node(self.broker.bus(), name, AGENT_STATUS.handled_by(status))
 
     async def agent(self, name: NodeName) -> None:
         while True:
@@ -112,7 +123,7 @@ class Leader:
 
 @asynccontextmanager
 async def running(cluster: Cluster, *loops: Callable[[], Coroutine[Any, Any, None]]) -> AsyncIterator[None]:
-    agents = map(cluster.agent, cluster.members)
+    agents = *map(cluster.agent, cluster.members), *map(cluster.probe_results, cluster.members)
     tasks = [asyncio.create_task(each) for each in (*(loop() for loop in loops), *agents)]
     await settle()
     try:
@@ -122,8 +133,10 @@ async def running(cluster: Cluster, *loops: Callable[[], Coroutine[Any, Any, Non
 
 
 @asynccontextmanager
-async def led(cluster: Cluster, names: Iterable[NodeName] = (N1, N2, N3)) -> AsyncIterator[Leader]:
-    await cluster.register(*names)
+async def led(
+    cluster: Cluster, names: Iterable[NodeName] = (N1, N2, N3), *, in_kubernetes: bool = False
+) -> AsyncIterator[Leader]:
+    await cluster.register(*names, in_kubernetes=in_kubernetes)
     leader = Leader(cluster)
     async with running(cluster, leader.follow, leader.heartbeats.run):
         yield leader
@@ -170,6 +183,28 @@ async def test_node_is_removed_after_missing_heartbeats_for_dead_node_timeout() 
         await asyncio.sleep(STALE)
         assert cluster.refused
         assert cluster.truth() == others
+
+
+@in_fake_time
+async def test_silent_node_stays_for_as_long_as_other_nodes_reach_it() -> None:
+    cluster = Cluster(SHORT_DEAD)
+    async with led(cluster):
+        before = cluster.truth()
+        cluster.silent, cluster.replying = {N1}, {N1}
+        await asyncio.sleep(3 * SHORT_DEAD)
+        assert (cluster.truth(), cluster.stale()) == (before, {N1})
+        cluster.replying = set()
+        await asyncio.sleep(STALE)
+        assert KEYS.node(N1) not in cluster.truth()
+
+
+@in_fake_time
+async def test_unreachable_kubernetes_node_stays_as_long_as_its_node_object() -> None:
+    cluster = Cluster(SHORT_DEAD)
+    async with led(cluster, in_kubernetes=True):
+        before, cluster.silent = cluster.truth(), {N1}
+        await asyncio.sleep(3 * SHORT_DEAD)
+        assert (cluster.truth(), cluster.stale()) == (before, {N1})
 
 
 @pytest.mark.parametrize("absent", ["bus", "etcd", "ipam", "ipam and etcd", "all"])

@@ -82,11 +82,12 @@ def test_age_is_formatted_like_kubectl() -> None:
     assert {seconds: format_age(seconds) for seconds in ages} == ages
 
 
-def test_stale_node_message_says_when_removal_is_disabled() -> None:
-    text = describe_staleness(NodeName("node2"), Staleness(0), 61 * 10**9)
-    assert text.startswith(
-        "node2 is stale: no heartbeat for 61s. The data plane keeps its last state; the node is never"
+def test_stale_node_message_advises_deletion_only_for_an_unreachable_node() -> None:
+    alive, gone = (
+        describe_staleness(NodeName("node2"), Staleness(0), 61 * 10**9, is_unreachable=each) for each in (False, True)
     )
+    assert alive == "node2 is stale: no heartbeat for 61s. The data plane keeps its last state; check the node's agent"
+    assert gone.endswith("It is never removed automatically; 'cilia node delete node2' removes it now")
 
 
 def test_policy_is_found_by_any_unambiguous_name() -> None:
