@@ -47,7 +47,9 @@ class GatewaySecrets(PolicySecrets):
         if name.startswith(self._own_prefix):
             version = problem = "is not imported, because its name is reserved for Cilia's own credentials"
         elif reflector is None:
-            version = problem = f"is not imported, because gateways name more than {MAX_CERTIFICATES} Secrets"
+            version = problem = (
+                f"is not imported, because the namespace has used its share of {MAX_CERTIFICATES} Secrets"
+            )
         elif found := reflector.objects.get(name):
             version = f"{found.metadata.uid}/{found.metadata.resource_version}"
             items = {item: value for item, value in (found.data or {}).items() if item in TLS_ITEMS}

@@ -19,6 +19,7 @@ from cilia.contracts.messages import ProblemCode
 from cilia.contracts.origins import is_imported
 from cilia.contracts.principals import Role
 from cilia.contracts.secrets import ApplySecret, DeleteSecret, ListSecrets, Secret, SecretsBeacon, SecretSummary
+from cilia.model.shares import Shares
 from cilia.runtime.concurrency.notify import Wakeup
 from cilia.runtime.errors import Refused, Unavailable
 from services.kubernetes.api.client import Client
@@ -32,6 +33,13 @@ MAX_WATCHED: Final = 256
 """Maximum number of Secrets imported from Kubernetes. Each needs a connection to the API server."""
 MAX_WARNINGS: Final = 10
 RETRY_SECONDS: Final = 1.0
+
+
+def choose_watched(wanted: Collection[SecretSummary], limit: int) -> set[str]:
+    """Return the imported Secrets, and the new ones for which their users' namespaces have room."""
+    imported = {each.name: each.users[0] for each in wanted if each.items or each.locked}
+    shares = Shares(limit, imported.values())
+    return {each.name for each in wanted if each.name in imported or shares.take(each.users[0])}
 
 
 class PolicySecrets:
@@ -102,9 +110,8 @@ class PolicySecrets:
             return False
         known = listed.secrets if listed.for_gateways == self.for_gateways else ()
         managed = [each for each in known if each.is_missing or is_imported(each.author)]
-        managed.sort(key=lambda each: not (each.items or each.locked))  # a new name must not displace an imported one
-        wanted = [each.name for each in managed if each.users and self._secrets.may_read(each.name)]
-        self._watch_only(set(wanted[: self._max_watched]), group)
+        wanted = [each for each in managed if each.users and self._secrets.may_read(each.name)]
+        self._watch_only(choose_watched(wanted, self._max_watched), group)
         problems = {}
         is_complete = all(each.complete.is_set() for each, _ in self._watches.values())
         for each in managed:
@@ -141,7 +148,8 @@ class PolicySecrets:
             if not stored.users:
                 return ""
             is_readable = self._secrets.may_read(name)
-            return f"the limit is {MAX_WATCHED} Secrets" if is_readable else "add it to the Helm value policySecrets"
+            over = f"the limit is {MAX_WATCHED} Secrets, and the namespace of {stored.users[0]} has used its share"
+            return over if is_readable else "add it to the Helm value policySecrets"
         reflector, _ = self._watches[name]
         if (found := reflector.objects.get(name)) is not None:
             version = f"{found.metadata.uid}/{found.metadata.resource_version}"

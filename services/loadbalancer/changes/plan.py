@@ -17,6 +17,7 @@ from cilia.model.allocation.catalog import service_of
 from cilia.model.allocation.draft import Draft
 from cilia.model.allocation.errors import NoCapacity, ObjectMissing
 from cilia.model.allocation.networks import Networks
+from cilia.model.shares import Shares, is_nearly_reached
 from cilia.runtime.concurrency.time_slice import Steps
 from cilia.store.replica.origins import OtherOrigin
 from services.loadbalancer.changes.admission import admit, admit_pod_pools
@@ -82,9 +83,7 @@ def plan_objects(
         orphans = yield from feature.find_orphans(desired)
         changes += tuple(_change_of(cache, key, None, owner) for key, owner in orphans.items())
         desired = {**desired, **dict.fromkeys(orphans)}
-    created = sum(each.action is ChangeAction.CREATED for each in changes)
-    if created and (count := len(catalog.objects) + created) > MAX_OBJECTS:
-        raise NoCapacity("", "text", count, f"objects would be stored; the limit per cluster is {MAX_OBJECTS:,}")
+    _require_room(catalog.objects, [each.key for each in changes if each.action is ChangeAction.CREATED])
     changed = {each.key: desired[each.key] for each in changes if each.action is not ChangeAction.UNCHANGED}
     specs = {key: new.spec if new else None for key, new in changed.items()}
     networks = Networks(config.networks, cache.pod_pools, cache.topology.node_at)
@@ -107,6 +106,13 @@ def plan_objects(
     }
     writes |= {keys.allocations + name: new for name, new in draft.allocations.items()}
     return Plan(writes, draft.cursors, changes, forecast, warnings)
+
+
+def _require_room(stored: Collection[str], created: Collection[str]) -> None:
+    count = len(stored) + len(created)
+    if created and is_nearly_reached(MAX_OBJECTS, count) and not all(map(Shares(MAX_OBJECTS, stored).take, created)):
+        reason = f"objects would be stored; the limit per cluster is {MAX_OBJECTS:,}, and no namespace may use it up"
+        raise NoCapacity("", "text", count, reason)
 
 
 def _aged(new: ServiceObject, old: ServiceObject | None) -> ServiceObject:
