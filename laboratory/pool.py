@@ -9,7 +9,7 @@ from itertools import count
 from cilia.cli.localcluster.cluster import STARTUP_SECONDS
 from cilia.cli.localcluster.health import NotHealthy, wait_until_healthy, wait_until_routable
 from cilia.cli.localcluster.procfs import is_running
-from laboratory.cluster import LocalCluster
+from laboratory.cluster import CLOUD_LABELS, LocalCluster
 from laboratory.faults.firewalls import USUAL, set_firewall
 from laboratory.policies import Policies
 
@@ -90,6 +90,7 @@ def start_cluster(name: str, configuration: Configuration) -> LocalCluster:
         secure=configuration.secure,
         agent_settings={
             "routing": configuration.routing,
+            "labels": CLOUD_LABELS,
             "maps-conntrack": str(configuration.flows),
             "conntrack-sweep-seconds": str(configuration.sweep_seconds),
             "health-period-seconds": "0",  # tests count packets, and reuse a cluster right after a fault

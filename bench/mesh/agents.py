@@ -37,10 +37,12 @@ from cilia.runtime.process.lifecycle import supervise
 from laboratory.simulation.kernel.node import MemoryNode
 from services.agent.__main__ import open_subsystems
 from services.agent.base.config import Config
+from services.agent.base.restarts import Restarts
 from services.agent.base.subsystem import Subsystem, merge_loops
 from services.agent.core.endpoint.subsystem import EndpointSubsystem
 from services.agent.core.node.subsystem import NodeSubsystem
 from services.agent.features.node_health.settings import HealthConfig
+from services.agent.features.workloads.overrides import NodeOverrides
 
 T = TypeVar("T", bound=Subsystem)
 
@@ -85,7 +87,9 @@ class SimulatedAgent:
             open_bus(config.nats, cluster=config.cluster, name=f"agent.{config.node}") as bus,
             AsyncExitStack() as stack,
         ):
-            subsystems = await open_subsystems(config, self.kernel.open_kernel(), bus, Metrics(), stack)
+            subsystems = await open_subsystems(
+                self.kernel.open_kernel(), bus, Metrics(), stack, overrides=NodeOverrides(config), restarts=Restarts()
+            )
             looking = asyncio.create_task(_settle(subsystems))
             looking.add_done_callback(
                 lambda _: None if looking.cancelled() else settled.set_result(time.monotonic() - began)

@@ -34,7 +34,9 @@ from laboratory.simulation.servers.etcd import Disk, EtcdServer
 from laboratory.simulation.servers.nats import PORT, NatsServer
 from services.agent import __main__ as agent
 from services.agent.base.config import Config as AgentConfig
+from services.agent.base.restarts import Restarts
 from services.agent.features.node_health.settings import HealthConfig
+from services.agent.features.workloads.overrides import NodeOverrides
 from services.identity import __main__ as identity
 from services.identity.config import Config as IdentityConfig
 from services.ipam import __main__ as ipam
@@ -234,4 +236,4 @@ class Cluster:
 async def run_agent(node: MemoryNode, config: AgentConfig) -> None:
     """Run an agent over a kernel in memory, until it is stopped."""
     async with stop_on_signals(SIGTERM) as stop:
-        await agent.run_subsystems(node.open_kernel(config.state_directory), config, stop)
+        await agent.run_subsystems(node.open_kernel(config.state_directory), NodeOverrides(config), stop, Restarts())

@@ -5,7 +5,9 @@ It then supervises the loops of their subsystems (:mod:`services.agent.base.subs
 
 import asyncio
 import logging
+from collections.abc import Callable
 from contextlib import AsyncExitStack
+from functools import partial
 from pathlib import Path
 from signal import SIGINT, SIGTERM
 
@@ -13,14 +15,18 @@ from cilia.bus import Bus, open_bus
 from cilia.runtime.diagnostics.logs import set_level
 from cilia.runtime.diagnostics.metrics import Metrics
 from cilia.runtime.diagnostics.telemetry import open_telemetry
-from cilia.runtime.process.lifecycle import LoopFailed, run_service, stop_on_signals, supervise
+from cilia.runtime.process.heap import free_frozen_garbage
+from cilia.runtime.process.lifecycle import Loop, LoopFailed, run_service, stop_on_signals, supervise
 from services.agent.base.config import Config
 from services.agent.base.datapath.kernel import Kernel, open_kernel
+from services.agent.base.feature import Feature
 from services.agent.base.malloc import collect_rarely, limit_heap
+from services.agent.base.restarts import Restarts
 from services.agent.base.state import has_state, lock_node
-from services.agent.base.subsystem import Groups, Subsystem, merge_loops
+from services.agent.base.subsystem import Group, Subsystem, merge_loops
 from services.agent.core.assembly import Core, open_api, open_core
 from services.agent.features.announced_addresses import open_announced_addresses
+from services.agent.features.bgp.exchange import BgpExchange
 from services.agent.features.bgp.subsystem import open_bgp
 from services.agent.features.cni.deletions import SavedDeletions
 from services.agent.features.cni.subsystem import open_cni
@@ -47,82 +53,106 @@ log = logging.getLogger(__name__)
 
 
 async def run(config: Config) -> None:
-    """Run the agent until SIGTERM or SIGINT.
+    """Run the agent until SIGTERM or SIGINT. If a loop of the core fails, start again in place.
 
     Pods keep their connectivity before the agent has connected to NATS, and after it exits.
     """
-    is_first_run = not has_state(config)
+    is_first_run, restarts, delay_seconds = not has_state(config), Restarts(), 0.0
     with lock_node(config):
         async with stop_on_signals(SIGTERM, SIGINT) as stop:
-            try:
-                await _run_with(await NodeOverrides.load(config), stop, is_first_run=is_first_run)
-            except LoopFailed as error:
-                if not isinstance(first := error.__cause__, FirstOverrides):
-                    raise
-                log.info("starting again, because %s", first)
-                await _run_with(first.overrides, stop, is_first_run=is_first_run)
-
-
-async def _run_with(overrides: NodeOverrides, stop: asyncio.Event, *, is_first_run: bool) -> None:
-    if "log.level" in overrides.replaced_settings():
-        set_level(overrides.config.log)
-    async with open_kernel(overrides.config) as kernel:
-        kernel.is_first_run = is_first_run
-        await run_subsystems(kernel, overrides.config, stop, overrides)
+            overrides = await NodeOverrides.load(config)
+            while not stop.is_set():
+                if "log.level" in overrides.replaced_settings():
+                    set_level(overrides.config.log)
+                try:
+                    async with open_kernel(overrides.config) as kernel:
+                        kernel.is_first_run = is_first_run
+                        await run_subsystems(kernel, overrides, stop, restarts, delay_seconds)
+                    return
+                except LoopFailed as failure:
+                    if isinstance(first := failure.__cause__, FirstOverrides):
+                        log.info("starting again, because %s", first)
+                        overrides = first.overrides
+                    else:
+                        delay_seconds = restarts.record("the core", failure)
+                free_frozen_garbage()
 
 
 async def run_subsystems(
-    kernel: Kernel, config: Config, stop: asyncio.Event, overrides: NodeOverrides | None = None
+    kernel: Kernel, overrides: NodeOverrides, stop: asyncio.Event, restarts: Restarts, delay_seconds: float = 0.0
 ) -> None:
-    """Run all subsystems on a loaded data plane until ``stop`` is set."""
-    metrics = Metrics()
+    """Run all subsystems on a loaded data plane until ``stop`` is set.
+
+    Args:
+        delay_seconds: How long the loops wait. The API responds meanwhile, to tell why.
+
+    Raises:
+        LoopFailed: A loop of the core has failed.
+    """
+    config, metrics = overrides.config, Metrics()
     async with (
         open_bus(config.nats, cluster=config.cluster, name=f"agent.{config.node}") as bus,
         AsyncExitStack() as stack,
     ):
-        subsystems = await open_subsystems(config, kernel, bus, metrics, stack, overrides)
+        subsystems = await open_subsystems(kernel, bus, metrics, stack, overrides=overrides, restarts=restarts)
         stack.enter_context(open_telemetry(config.telemetry, "agent", metrics, config.node))
-        await supervise(merge_loops(subsystems), stop=stop)
+        independent = merge_loops(each for each in subsystems if each.has_independent_loops)
+        loops = {
+            name: partial(restarts.repeat, name, loop) if name in independent else partial(_delay, delay_seconds, loop)
+            for name, loop in merge_loops(subsystems).items()
+        }
+        await supervise(loops, stop=stop)
+
+
+async def _delay(seconds: float, loop: Loop) -> None:
+    if seconds:
+        await asyncio.sleep(seconds)
+    await loop()
 
 
 async def open_subsystems(
-    config: Config, kernel: Kernel, bus: Bus, metrics: Metrics, stack: AsyncExitStack, own: NodeOverrides | None = None
+    kernel: Kernel, bus: Bus, metrics: Metrics, stack: AsyncExitStack, *, overrides: NodeOverrides, restarts: Restarts
 ) -> list[Subsystem]:
     """Open the core, the features and the API. ``stack`` closes them in reverse order."""
-    groups, deletions = Groups(stack), SavedDeletions(Path(config.cni_deletions))
-    core = await open_core(
-        config, kernel, bus, group=groups.create("core"), before_restore=deletions.mark_disconnecting
-    )
-    open_features(core, groups, deletions, own)
-    open_api(core, groups.create("api"), metrics, groups.subsystems())
-    return groups.subsystems()
+    config, group = overrides.config, Group(stack)
+    deletions = SavedDeletions(Path(config.cni_deletions))
+    core = await open_core(config, kernel, bus, group, stack=stack, before_restore=deletions.mark_disconnecting)
+    open_features(core, group, deletions, overrides, restarts)
+    group.add(restarts)
+    open_api(core, group, metrics, [*group.subsystems])
+    return group.subsystems
 
 
-def open_features(core: Core, groups: Groups, deletions: SavedDeletions, overrides: NodeOverrides | None) -> None:
+def open_features(
+    core: Core, group: Group, deletions: SavedDeletions, overrides: NodeOverrides, restarts: Restarts
+) -> None:
     """Open each feature after those that it needs.
 
-    This is also the order in which features receive signals, start loops and appear in the status.
+    This is also the order in which features start loops and appear in the status. Those that
+    connect pods, enforce policy or balance connections restart with the core, and others alone.
     """
-    mesh = open_mesh(core, groups.create("mesh"))
-    open_sockets(core, groups.create("sockets"))
-    workloads = open_workloads(core, groups.create("workloads"), overrides)
-    open_cni(core, groups.create("cni"), deletions, workloads)
-    open_connectivity_pods(core, groups.create("connectivity_pods"))
-    gateways = open_gateway(core, groups.create("gateway"))
-    open_gateway_replicas(core, groups.create("gateway_replicas"), gateways)
-    open_service_health(core, groups.create("service_health"))
-    open_dns(core, groups.create("dns"))
-    open_proxy(core, groups.create("proxy"), gateways.await_secrets)
-    announced = open_announced_addresses(core, groups.create("announced_addresses"))
-    open_l2(core, groups.create("l2"), announced)
-    bgp = open_bgp(core, groups.create("bgp"), announced)
-    open_hubble(core, groups.create("hubble"))
-    open_host_firewall(core, groups.create("host_firewall"), mesh, bgp)
-    open_egress(core, groups.create("egress"), bgp)
-    open_enrolment(core, groups.create("enrolment"))
-    open_names(core, groups.create("names"))
-    encryption = open_encryption(core, groups.create("encryption"), mesh)
-    open_node_health(core, groups.create("node_health"), plan=encryption.current_plan, others=groups.subsystems())
+
+    def alone(name: str, open_group: Callable[[Group], object]) -> None:
+        group.add(Feature(name, open_group, restarts))
+
+    mesh, bgp = open_mesh(core, group), BgpExchange()
+    open_sockets(core, group)
+    open_cni(core, group, deletions, open_workloads(core, group, overrides))
+    open_dns(core, group)
+    secrets = open_proxy(core, group).awaiting_secrets
+    announced = open_announced_addresses(core, group)
+    open_host_firewall(core, group, mesh, bgp)
+    plan = open_encryption(core, group, mesh).current_plan
+    alone("connectivity_pods", partial(open_connectivity_pods, core))
+    alone("gateway", lambda own: open_gateway_replicas(core, own, open_gateway(core, own, secrets)))
+    alone("service_health", partial(open_service_health, core))
+    alone("l2", partial(open_l2, core, announced=announced))
+    alone("bgp", partial(open_bgp, core, announced=announced, exchange=bgp))
+    alone("hubble", partial(open_hubble, core))
+    alone("egress", partial(open_egress, core, bgp=bgp))
+    alone("enrolment", partial(open_enrolment, core))
+    alone("names", partial(open_names, core))
+    alone("node_health", partial(open_node_health, core, plan=plan, others=[*group.subsystems]))
 
 
 def main() -> None:

@@ -10,7 +10,7 @@ import msgspec
 import pytest
 
 from cilia.bus import BusConfig, connect_bus
-from cilia.cli.localcluster.cluster import LocalCluster, hubble_with_history
+from cilia.cli.localcluster.cluster import hubble_with_history
 from cilia.cli.localcluster.single_process import MERGED_COMPONENTS
 from cilia.contracts.catalog import all_calls
 from cilia.contracts.messages import Empty
@@ -18,6 +18,7 @@ from cilia.contracts.permissions import Permissions, is_inbox
 from cilia.contracts.watches import Watch
 from cilia.runtime.pki.directory import NATS_CONFIG
 from laboratory.asyncapi import BusDocument
+from laboratory.cluster import LocalCluster
 from laboratory.policies import Policies
 from laboratory.traffic.attempts import reaches_icmp
 from laboratory.wait import wait_until

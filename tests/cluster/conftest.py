@@ -123,6 +123,7 @@ def shared_cluster(cluster_pool, configuration, request):
 def cluster(shared_cluster):
     yield shared_cluster
     clear(shared_cluster)
+    shared_cluster.check_logs()
 
 
 @pytest.fixture

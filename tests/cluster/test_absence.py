@@ -10,10 +10,10 @@ from contextlib import asynccontextmanager
 
 import pytest
 
-from cilia.cli.localcluster.cluster import LocalCluster
 from cilia.contracts.agent import MapContents, MapQuery
 from cilia.contracts.identities import Reserved
 from cilia.contracts.keys import Keys
+from laboratory.cluster import LocalCluster
 from laboratory.policies import Policies
 from laboratory.pool import clear
 from laboratory.traffic.attempts import reaches_tcp

@@ -11,11 +11,11 @@ from ipaddress import ip_address, ip_network
 import pytest
 
 from cilia.cli.localcluster.agent_client import AgentUnreachable
-from cilia.cli.localcluster.cluster import LocalCluster
 from cilia.cli.localcluster.layout import Layout
 from cilia.contracts.agent import LocalEndpoints
 from cilia.contracts.messages import Empty
 from cilia.runtime.errors import Refused
+from laboratory.cluster import LocalCluster
 from laboratory.command_line import cilia
 from laboratory.traffic.attempts import reaches_tcp
 from laboratory.traffic.echo_servers import serve_tcp

@@ -8,7 +8,7 @@ from collections.abc import Iterator
 
 import pytest
 
-from cilia.cli.localcluster.cluster import LocalCluster
+from laboratory.cluster import LocalCluster
 from laboratory.policies import Policies
 from tests.cluster.convergence import differences
 

@@ -8,10 +8,10 @@ from itertools import product
 
 import pytest
 
-from cilia.cli.localcluster.cluster import LocalCluster
 from cilia.cli.localcluster.layout import Families
 from cilia.cli.localcluster.machine import Machine
 from cilia.cli.localcluster.pod import Pod
+from laboratory.cluster import LocalCluster
 from laboratory.policies import Policies
 from laboratory.traffic import connectivity
 from laboratory.traffic.attempts import reaches_icmp, reaches_tcp, reaches_udp

@@ -13,12 +13,13 @@ from pathlib import Path
 
 import pytest
 
-from cilia.cli.localcluster.cluster import ClusterExists, LocalCluster
+from cilia.cli.localcluster.cluster import ClusterExists
 from cilia.cli.localcluster.layout import Layout, netns_path
 from cilia.cli.localcluster.namespaces import namespaces_of
 from cilia.cli.localcluster.processes import SERVICES
 from cilia.cli.localcluster.procfs import is_running, marked_pids
 from cilia.cli.localcluster.state import load_state
+from laboratory.cluster import LocalCluster
 from laboratory.command_line import cilia
 from laboratory.wait import block_until
 

@@ -3,12 +3,10 @@
 import pytest
 
 from cilia.contracts.agent import MapContents, MapQuery
-from laboratory.pool import Configuration
 from laboratory.wait import wait_until
 
 pytestmark = pytest.mark.cluster
 
-CLUSTER_CONFIG = Configuration(agent_settings=(("labels", "topology.kubernetes.io/region=eu-west-1"),))
 ALTERS_CLUSTER = True
 ANY_ADDRESS = """
 apiVersion: networking.k8s.io/v1

@@ -7,8 +7,8 @@ from typing import Any
 
 import pytest
 
-from cilia.cli.localcluster.cluster import LocalCluster
 from cilia.cli.localcluster.traffic import steady_udp
+from laboratory.cluster import LocalCluster
 from laboratory.policies import Policies
 from laboratory.traffic.echo_servers import serve_udp
 

@@ -9,7 +9,6 @@ from pathlib import Path
 import promql_parser as promql
 import pytest
 
-from cilia.cli.localcluster.cluster import LocalCluster
 from cilia.cli.localcluster.layout import HUB_ADDRESS
 from cilia.cli.localcluster.pod import Pod
 from cilia.contracts.agent import AgentStatus
@@ -17,6 +16,7 @@ from cilia.contracts.messages import Empty
 from cilia.flows.hubble.metric_options import CONTEXT_LABELS
 from laboratory.balancing.control import Services
 from laboratory.bgp.manifests import cluster_config, peer_config
+from laboratory.cluster import LocalCluster
 from laboratory.policies import Policies
 from laboratory.wait import block_until
 from tests.cluster.commands.shell import pings

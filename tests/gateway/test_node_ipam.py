@@ -5,8 +5,8 @@ from contextlib import ExitStack
 
 import pytest
 
-from cilia.cli.localcluster.cluster import LocalCluster
 from laboratory.balancing.manifests import service
+from laboratory.cluster import LocalCluster
 from laboratory.kubernetes.gateway_api import gateway, ingress, route
 from laboratory.policies import Policies
 from laboratory.programs.envoy import envoy_path

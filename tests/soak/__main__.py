@@ -11,13 +11,10 @@ and changes, but not their timing. After a violation, the exit code is 1, and th
 
 import argparse
 import secrets
-import shutil
 import signal
 import sys
-import tempfile
 import time
 import traceback
-from pathlib import Path
 
 from tests.chaos.journal import Journal
 from tests.soak.changes import CHANGES
@@ -54,7 +51,7 @@ def main():
             driver.problems.append(f"the run ended early: {error!r}")
         for each in (signal.SIGINT, signal.SIGTERM):
             signal.signal(each, signal.SIG_IGN)  # the clean-up must not be cut short
-        problems = driver.problems + oracle.problems(driver.expected_results()) + _tracebacks(site)
+        problems = driver.problems + oracle.problems(driver.expected_results()) + site.list_crashes()
         growth = growth_table(driver.first, driver.last, driver.growth)
         print("", requests_table(oracle.results), rounds_table(driver.played), growth, sep="\n")
         for problem in problems:
@@ -72,16 +69,8 @@ def _rounds(options):
         yield planned
 
 
-def _tracebacks(site):
-    logs = (log for cluster in site.clusters for log in sorted(cluster.layout.directory.glob("logs/*")))
-    return [f"{log} has a traceback" for log in logs if b"Traceback (most recent call last)" in log.read_bytes()]
-
-
 def _keep_logs(site, driver):
-    kept = Path(tempfile.mkdtemp(prefix=f"cilia-soak-{driver.seed}-"))
-    for name, cluster in zip(("east", "west"), site.clusters, strict=True):
-        shutil.copytree(cluster.layout.directory / "logs", kept / name)
-    (kept / "journal").write_text("\n".join(site.journal.lines))
+    kept = site.keep_logs()
     series = (
         f"{gauge.owner}, {gauge.unit}: {[value for _, value in its]}\n" for gauge, its in driver.growth.series.items()
     )

@@ -20,6 +20,7 @@ DISCARD = 9
 PARTNER = ("198.51.100.20", "2001:db8:100::20")
 """Addresses of the external host that pods reach through the egress gateway."""
 GATEWAY = ("203.0.113.9", "2001:db8:80::9")
+ANY_PUBLIC_ADDRESS = [{"cidr": "0.0.0.0/0", "except": ["10.0.0.0/8", "169.254.169.254/32"]}]
 GATEWAY_HOST = "shop.test"
 NO_DEFAULT_DENY = {"enableDefaultDeny": {"ingress": False, "egress": False}}
 
@@ -70,6 +71,7 @@ def east_policies(east, west, opened):
         in_shop("crawler", app("crawler"), egress=crawler),
         in_shop("client", app("client"), egressDeny=[rule(DISCARD, *if_open("moved", MOVED))], **NO_DEFAULT_DENY),
         admin,
+        in_shop("world", app("web"), egress=[rule(DISCARD, toCIDRSet=ANY_PUBLIC_ADDRESS)], **NO_DEFAULT_DENY),
         host_policy(ingress=[rule(PLAIN, *if_open("host", EDITED), **friends)], egress=[{}]),
         *_for_many_pods(east),
     ]

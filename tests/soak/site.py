@@ -4,9 +4,11 @@ import json
 import os
 import shutil
 import sys
+import tempfile
 import time
 from collections import Counter
 from contextlib import ExitStack, closing
+from pathlib import Path
 
 from msgspec.structs import replace
 
@@ -18,7 +20,7 @@ from cilia.contracts.services import SERVICES
 from cilia.runtime.errors import Failure
 from laboratory.balancing.control import Services, text_of
 from laboratory.bgp.fabric import Fabric
-from laboratory.cluster import LocalCluster
+from laboratory.cluster import CLOUD_LABELS, LocalCluster
 from laboratory.dns.manifests import SERVER_LABELS, SERVER_NAMESPACE
 from laboratory.dns.servers import dnsmasq
 from laboratory.egress.client_log import ClientLog
@@ -42,7 +44,7 @@ SETTINGS = {
 """Small limits and intervals, so that a run sees bounded things reach their bounds."""
 SHARED_FORM = {"shared-form-identities": "0", "flat-form-seconds": "10"}
 """East begins with the shared form of resolved policy. West keeps the flat form."""
-AGENT_SETTINGS = {"distinct-flows": "200", **ENABLED, **FIREWALL}
+AGENT_SETTINGS = {"distinct-flows": "200", "labels": CLOUD_LABELS, **ENABLED, **FIREWALL}
 COMPACTION = "--auto-compaction-retention=1m"
 """For etcd's restarts. It counts from its start, and the faults rarely leave it 10 minutes."""
 HEALING_SECONDS = 120
@@ -200,6 +202,19 @@ class Site(ExitStack):
         if labels["app"] == "web":
             retry(lambda: pod.relabel(labels | {"ready": "true", "version": unique}))
         self.pods[name] = pod
+
+    def list_crashes(self):
+        """Return the tracebacks in all logs, which include those of the helper processes."""
+        logs = (log for cluster in self.clusters for log in sorted(cluster.layout.directory.glob("logs/*")))
+        return [f"{log} has a traceback" for log in logs if b"Traceback (most recent call last)" in log.read_bytes()]
+
+    def keep_logs(self):
+        """Copy the logs and the journal to a new directory, and return it."""
+        kept = Path(tempfile.mkdtemp(prefix="cilia-soak-"))
+        for name, cluster in zip(("east", "west"), self.clusters, strict=True):
+            shutil.copytree(cluster.layout.directory / "logs", kept / name)
+        (kept / "journal").write_text("\n".join(self.journal.lines))
+        return kept
 
     def serve(self, machine, server=None):
         self._servers[machine.network] = stack = ExitStack()

@@ -395,6 +395,13 @@ SUITES: Final = _with_paths(
         packages=("http", "bgp", "dns"),
     ),
     Suite(
+        "loop-failures",
+        "each loop of an agent fails, once and permanently, in the clusters of the soak",
+        "python -m tests.loop_failures",
+        minutes=15,
+        packages=("http", "bgp", "dns"),
+    ),
+    Suite(
         "soak-long",
         "the soak for 90 minutes with a random seed; the use of resources must level off",
         "python -m tests.soak --minutes 90",

@@ -7,7 +7,7 @@ import secrets
 import shutil
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
-from typing import Final, TypeVar
+from typing import Final, Self, TypeVar
 
 from msgspec.structs import replace
 
@@ -111,7 +111,7 @@ class LocalCluster:
         forks: bool = False,
         progress: Callable[[str], None] = lambda _: None,
         timeout_seconds: float = STARTUP_SECONDS,
-    ) -> "LocalCluster":
+    ) -> Self:
         """Start a cluster and wait until it is healthy. If that fails, remove it again.
 
         Args:
@@ -161,7 +161,7 @@ class LocalCluster:
             raise
 
     @classmethod
-    def open(cls, name: str) -> "LocalCluster":
+    def open(cls, name: str) -> Self:
         """Return a cluster that runs already.
 
         Raises:

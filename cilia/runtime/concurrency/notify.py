@@ -5,11 +5,14 @@ A task's wake-up carries no data. It only prompts the task to check the shared s
 
 import asyncio
 import socket
-from collections.abc import Awaitable, Callable
-from typing import Generic, ParamSpec, TypeVar
+from collections.abc import Awaitable, Callable, Iterable
+from contextvars import ContextVar
+from typing import Any, Final, Generic, ParamSpec, TypeVar
 
 P = ParamSpec("P")
 F = TypeVar("F")
+WRAP_CALLBACK: Final = ContextVar[Callable[[Any, Any], Any] | None]("wrap_callback", default=None)
+"""Takes a signal and a new callback, and returns the one to store. ``Subscriptions`` sets it."""
 
 
 class Broadcast:
@@ -92,19 +95,29 @@ async def finishes_within(seconds: float, waiting: Awaitable[object]) -> bool:
 
 
 class _Subscribers(Generic[F]):
-    def __init__(self) -> None:
-        self._callbacks: list[F] = []
+    """A list of callbacks.
+
+    Args:
+        current: Returns the arguments that bring a late subscriber up to date, one tuple per call.
+    """
+
+    def __init__(self, current: Callable[[], Iterable[tuple[Any, ...]]] = tuple) -> None:
+        self.current = current
+        self._callbacks: tuple[F, ...] = ()  # immutable, so that a change cannot make emit() skip one
 
     def __len__(self) -> int:
         return len(self._callbacks)
 
     def subscribe(self, callback: F, *, first: bool = False) -> None:
         """Add a callback. It runs after the existing ones, unless ``first`` is set."""
-        self._callbacks.insert(0 if first else len(self), callback)
+        if wrap := WRAP_CALLBACK.get():
+            callback = wrap(self, callback)
+        self._callbacks = (callback, *self._callbacks) if first else (*self._callbacks, callback)
 
     def unsubscribe(self, callback: F) -> None:
         """Remove a callback."""
-        self._callbacks.remove(callback)
+        at = self._callbacks.index(callback)
+        self._callbacks = self._callbacks[:at] + self._callbacks[at + 1 :]
 
 
 class Signal(_Subscribers[Callable[P, None]]):

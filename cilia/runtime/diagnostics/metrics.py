@@ -13,7 +13,7 @@ from bisect import bisect_left
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import field, fields
 from enum import StrEnum
-from itertools import accumulate
+from itertools import accumulate, chain
 from typing import TYPE_CHECKING, Any, ClassVar, Final, NamedTuple, Protocol, TypeAlias
 
 if TYPE_CHECKING:
@@ -103,6 +103,11 @@ class Metrics:
 
     def __init__(self) -> None:
         self._sources: list[tuple[str, Kind, str, Callable[[], Iterable[tuple[Labels, float | Histogram]]]]] = []
+        self._included: list[Callable[[], Metrics]] = []
+
+    def include(self, current: Callable[[], "Metrics"]) -> None:
+        """Also export the registry that ``current`` returns, which may change between scrapes."""
+        self._included.append(current)
 
     def count(self, part: str, counters: Counters, **labels: str) -> None:
         """Export each field of ``counters`` as ``cilia_<part>_<field>_total``."""
@@ -136,7 +141,7 @@ class Metrics:
     def collect(self) -> list[Family]:
         """Read all metrics, in the order of their names; call it on the loop that writes them."""
         families: dict[str, Family] = {}
-        for name, kind, text, read in self._sources:
+        for name, kind, text, read in chain(self._sources, *(current()._sources for current in self._included)):
             family = families.setdefault(name, Family(name, kind, text, [], []))
             for labels, value in read():
                 if isinstance(value, Histogram):

@@ -6,6 +6,7 @@ and netlink.
 """
 
 import asyncio
+import faulthandler
 import logging
 import os
 import signal
@@ -140,6 +141,7 @@ def run_blocking_service(
     service: str, config_type: type[C], run: Callable[[C], None], argv: Sequence[str] | None = None
 ) -> NoReturn:
     """Run a component like :func:`run_service`, but without an event loop, so that it can fork."""
+    faulthandler.enable(2)  # a fatal signal in a C extension would leave nothing in the log
     try:
         config = load(config_type, sys.argv[1:] if argv is None else argv, program=f"cilia-{service}")
         open_logs(config.log, service)

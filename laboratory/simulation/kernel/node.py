@@ -3,7 +3,7 @@
 ::
 
     node = MemoryNode("192.0.2.1")
-    await services.agent.__main__.run_subsystems(node.open_kernel(), config, stop)
+    await run_subsystems(node.open_kernel(), NodeOverrides(config), stop, Restarts())
 """
 
 import asyncio

@@ -194,6 +194,8 @@ class _Log(logging.Handler):
         who = getattr(OWNER.get(here.cluster.world), "name", "")
         error = f": {record.exc_info[1]!r}" if record.exc_info else ""
         here.trace.add(here.cluster.loop.time(), who, record.getMessage() + error)
+        if record.exc_info:
+            here._break(f"{who} logged a traceback: {''.join(traceback.format_exception(record.exc_info[1]))}")
 
 
 @contextmanager

@@ -7,9 +7,9 @@ serves their calls, statuses and metrics.
 
 import asyncio
 from collections.abc import Callable, Iterable, Mapping
-from contextlib import AsyncExitStack, closing
+from contextlib import AsyncExitStack, ExitStack, closing
 from functools import partial
-from typing import Protocol, TypeVar
+from typing import ClassVar, Protocol, TypeVar
 
 from cilia.bus.rpc.calls import Calls
 from cilia.bus.rpc.settings import LiveGroup
@@ -33,6 +33,8 @@ class Closable(Protocol):
 class Subsystem:
     """Base class of the subsystems. Each method defaults to contributing nothing."""
 
+    has_independent_loops: ClassVar[bool] = False
+    """The loops only report or respond, so each one restarts alone, with the same subsystem."""
     _owned: tuple[Closable, ...] = ()
 
     def loops(self) -> Mapping[str, Loop]:
@@ -96,37 +98,21 @@ class Subsystem:
 class Group:
     """The subsystems of one feature, or of the core.
 
+    Args:
+        stack: Closes the subsystems, newest first.
+
     Attributes:
         subsystems: Their loops start in this order, and the status lists them in this order.
-        stack: Closes the subsystems and their other resources, newest first.
     """
 
-    def __init__(self) -> None:
+    def __init__(self, stack: ExitStack | AsyncExitStack) -> None:
         self.subsystems: list[Subsystem] = []
-        self.stack = AsyncExitStack()
+        self._stack = stack
 
     def add(self, subsystem: S) -> S:
         """Add a subsystem, and return it."""
-        self.subsystems.append(self.stack.enter_context(closing(subsystem)))
+        self.subsystems.append(self._stack.enter_context(closing(subsystem)))
         return subsystem
-
-
-class Groups:
-    """The agent's groups, in the order in which they were opened. ``stack`` closes them."""
-
-    def __init__(self, stack: AsyncExitStack) -> None:
-        self.by_name: dict[str, Group] = {}
-        self._stack = stack
-
-    def create(self, name: str) -> Group:
-        """Return a new, empty group. A feature's group has the name of its folder."""
-        self.by_name[name] = group = Group()
-        self._stack.push_async_exit(group.stack)
-        return group
-
-    def subsystems(self) -> list[Subsystem]:
-        """Return the subsystems that have been added so far."""
-        return [each for group in self.by_name.values() for each in group.subsystems]
 
 
 def merge_loops(subsystems: Iterable[Subsystem]) -> dict[str, Loop]:

@@ -1,6 +1,7 @@
 """Opens the subsystems of the agent's core, and offers them to the features as :class:`Core`."""
 
 from collections.abc import Callable, Sequence
+from contextlib import AsyncExitStack
 from dataclasses import dataclass
 from pathlib import Path
 
@@ -59,11 +60,18 @@ class Core:
 
 
 async def open_core(
-    config: Config, kernel: Kernel, bus: Bus, *, group: Group, before_restore: Callable[[Endpoints], None]
+    config: Config,
+    kernel: Kernel,
+    bus: Bus,
+    group: Group,
+    *,
+    stack: AsyncExitStack,
+    before_restore: Callable[[Endpoints], None],
 ) -> Core:
     """Open the core's subsystems in dependency order.
 
     Args:
+        stack: Closes the resources that need a thread for it.
         before_restore: Called with the stored pods, before their endpoints are restored.
     """
     add, store = group.add, PodStore(config)
@@ -77,7 +85,7 @@ async def open_core(
     inherited = await kernel.readers.run(read_ipcache, kernel.objects)
     ipcache = add(IpcacheSubsystem(config, kernel, node, policy, conntrack.gc, inherited))
     host = add(await HostSubsystem.open(kernel, node, ipcache))
-    routes = add(await RouteSubsystem.open(config, kernel, node, group.stack, ipcache.revisions.invalidate_all_flows))
+    routes = add(await RouteSubsystem.open(config, kernel, node, stack, ipcache.revisions.invalidate_all_flows))
     nat = add(NatSubsystem(config, kernel, node))
     balancer = add(await BalancerSubsystem.open(config, kernel, node, lambda: len(pods)))
     endpoints = add(await EndpointSubsystem.open(config, kernel, store, node, policy.reconciler, ipcache, conntrack.gc))

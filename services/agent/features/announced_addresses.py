@@ -36,7 +36,7 @@ class AnnouncementsSubsystem(Subsystem):
     """Passes each usable version of the row to the subscribers of ``changed``."""
 
     def __init__(self, bus: Bus, node: str) -> None:
-        self.changed = Signal[Announcements]()
+        self.changed = Signal[Announcements](lambda: [(self._usable,)] if self._usable else [])
         self.checked = Signal[Sequence[str], AddressReport]()
         """Each announcer adds to the report what it does about the addresses."""
         self.checking_change = AsyncSignal[ChangeCheck]()
@@ -44,6 +44,7 @@ class AnnouncementsSubsystem(Subsystem):
         self.bus, self._node = bus, node
         self._table = TableSubscriber(bus, ANNOUNCEMENTS, [node], is_optional=True)
         self._row: Announcements | None = None
+        self._usable: Announcements | None = None
 
     def loops(self) -> dict[str, Loop]:
         """Return the loops of the table."""
@@ -91,6 +92,7 @@ class AnnouncementsSubsystem(Subsystem):
         if row != self._row:
             self._row = row
             if not row.unknown:
+                self._usable = row
                 self.changed.emit(row)
 
 

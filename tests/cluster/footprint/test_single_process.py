@@ -13,9 +13,10 @@ from pathlib import Path
 import pytest
 
 from cilia.cli.localcluster import processes
-from cilia.cli.localcluster.cluster import STARTUP_SECONDS, LocalCluster, hubble_with_history
+from cilia.cli.localcluster.cluster import STARTUP_SECONDS, hubble_with_history
 from cilia.cli.localcluster.health import wait_until_healthy
 from cilia.cli.localcluster.single_process import FIRST_HEALTH_PORT, MERGED_COMPONENTS
+from laboratory.cluster import LocalCluster
 from laboratory.policies import Policies
 from laboratory.wait import block_until
 from tests.cluster.test_faults import OTHER, assert_nothing_lost, watched_traffic

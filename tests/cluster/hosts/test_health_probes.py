@@ -10,12 +10,12 @@ from pathlib import Path
 
 import pytest
 
-from cilia.cli.localcluster.cluster import LocalCluster
 from cilia.contracts.agent import AgentStatus, LoopName
 from cilia.contracts.agent_events import AgentEvents
 from cilia.contracts.messages import Empty
 from cilia.contracts.node_health import PeerHealth
 from cilia.kernel.datapath.links import Link
+from laboratory.cluster import LocalCluster
 from laboratory.faults import firewalls
 from laboratory.partitions import partition
 from laboratory.wait import block_until

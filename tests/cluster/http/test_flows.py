@@ -9,9 +9,9 @@ from functools import partial
 
 import pytest
 
-from cilia.cli.localcluster.cluster import LocalCluster
 from laboratory.balancing.control import Services
 from laboratory.balancing.manifests import service
+from laboratory.cluster import LocalCluster
 from laboratory.wait import block_until
 from tests.cluster.commands.conftest import cilia
 from tests.cluster.http.web import PORT, PUBLIC, connect, policy, status

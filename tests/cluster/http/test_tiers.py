@@ -6,8 +6,8 @@ from contextlib import closing
 
 import pytest
 
-from cilia.cli.localcluster.cluster import LocalCluster
 from cilia.cli.localcluster.demo.names import look_up, serve_names
+from laboratory.cluster import LocalCluster
 from laboratory.cluster_policies import ALL_ADDRESSES, ALL_PODS, KIND, cluster_policy, egress, ingress, pods, port
 from laboratory.faults.etcd_backups import restore_snapshot, save_snapshot
 from laboratory.wait import block_until

@@ -9,7 +9,7 @@ from collections.abc import AsyncIterator, Iterator
 
 import pytest
 
-from cilia.cli.localcluster.cluster import LocalCluster
+from laboratory.cluster import LocalCluster
 from laboratory.hubble_client import HubbleClient, open_client
 from tests.cluster.commands.conftest import cilia, db, web
 

@@ -9,9 +9,9 @@ from ipaddress import ip_address
 
 import pytest
 
-from cilia.cli.localcluster.cluster import LocalCluster
 from cilia.cli.localcluster.pod import Pod
 from cilia.model.dns.message import Rcode
+from laboratory.cluster import LocalCluster
 from laboratory.hubble_client import HubbleClient
 from laboratory.wait import block_until
 from tests.cluster.commands.shell import Shell, isolate

@@ -7,12 +7,12 @@ from collections.abc import Iterator
 
 import pytest
 
-from cilia.cli.localcluster.cluster import LocalCluster
 from cilia.contracts.agent import AgentStatus
 from cilia.contracts.agent_events import AgentEvents
 from cilia.contracts.messages import Empty
 from cilia.contracts.node_health import PeerHealth
 from cilia.contracts.reports import Report
+from laboratory.cluster import LocalCluster
 from laboratory.partitions import Way, partition
 from laboratory.wait import block_until
 from tests.cluster.commands.conftest import cilia

@@ -13,7 +13,7 @@ import time
 
 import pytest
 
-from cilia.cli.localcluster.cluster import LocalCluster
+from laboratory.cluster import LocalCluster
 from tests.cluster.kubernetes.conformance import ConformancePods, probes
 from tests.unit.model.policy.corpus import load
 

@@ -8,13 +8,13 @@ from contextlib import ExitStack
 import pytest
 
 from cilia.abi.enums import DeviceRole
-from cilia.cli.localcluster.cluster import LocalCluster
 from cilia.cli.localcluster.layout import netns_path
 from cilia.cli.localcluster.machine import Machine
 from cilia.cli.localcluster.namespaces import create_namespace
 from cilia.contracts.services import SERVICES
 from laboratory.balancing.control import Services
 from laboratory.balancing.manifests import NAMESPACE, PORT, TARGET_PORT, service
+from laboratory.cluster import LocalCluster
 from laboratory.faults import firewalls
 from laboratory.partitions import partition
 from laboratory.policies import Policies

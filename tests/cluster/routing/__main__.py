@@ -10,7 +10,7 @@ import argparse
 import os
 import sys
 
-from cilia.cli.localcluster.cluster import LocalCluster
+from laboratory.cluster import LocalCluster
 from tests.cluster.routing.peers import make_peers
 from tests.cluster.routing.test_traffic import connect, serving_load
 from tests.cluster.test_faults import count_drops

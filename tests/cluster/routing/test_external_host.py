@@ -5,7 +5,7 @@ from collections.abc import Iterator
 
 import pytest
 
-from cilia.cli.localcluster.cluster import LocalCluster
+from laboratory.cluster import LocalCluster
 from laboratory.traffic.attempts import reaches_icmp
 from tests.cluster.routing.peers import WAYS, answering, reached
 

@@ -11,7 +11,7 @@ import os
 import sys
 import time
 
-from cilia.cli.localcluster.cluster import LocalCluster
+from laboratory.cluster import LocalCluster
 from tests.cluster.scenarios.stage import ClusterFixture, probes
 from tests.cluster.scenarios.table import SCENARIOS
 

@@ -29,10 +29,10 @@ from random import Random
 from typing import Final
 
 from cilia.cli.localcluster import processes
-from cilia.cli.localcluster.cluster import LocalCluster
 from cilia.contracts.protocols import IpProtocol
 from cilia.kernel.datapath.map_info import open_map_info
 from cilia.kernel.datapath.table import Table
+from laboratory.cluster import LocalCluster
 from laboratory.policies import Policies
 from laboratory.programs.former_tree import PREVIOUS, ROOT, former_tree
 from services.agent.core.conntrack.quota import FAMILIES

@@ -13,13 +13,13 @@ from itertools import product
 from pathlib import Path
 
 from cilia.abi.enums import NextHopKind
-from cilia.cli.localcluster.cluster import LocalCluster
 from cilia.cli.localcluster.machine import Machine
 from cilia.cli.localcluster.traffic import PacketCounts, steady_udp
 from cilia.kernel.datapath.map_info import open_map_info
 from cilia.kernel.datapath.table import Table
 from laboratory.balancing.control import Services
 from laboratory.balancing.manifests import NAMESPACE, PORT, TARGET_PORT, service
+from laboratory.cluster import LocalCluster
 from laboratory.policies import Policies
 from laboratory.programs.former_tree import ROOT
 from laboratory.traffic.echo_servers import serve_udp

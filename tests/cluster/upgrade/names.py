@@ -4,7 +4,7 @@ import asyncio
 import os
 from pathlib import Path
 
-from cilia.cli.localcluster.cluster import LocalCluster
+from laboratory.cluster import LocalCluster
 from laboratory.dns.manifests import SERVER_LABELS, SERVER_NAMESPACE, by_name
 from laboratory.policies import Policies
 from laboratory.programs.former_tree import ROOT

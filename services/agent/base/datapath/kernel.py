@@ -66,7 +66,7 @@ class Kernel(Subsystem):
         self.packets = PacketCounters(objects)
         self.limitations: dict[str, tuple[str, ...]] = {}
         self._programs = programs
-        self._pod_devices: list[Callable[[], Mapping[int, str]]] = [lambda: {self.devices.net: NET}]
+        self._pod_devices: dict[str, Callable[[], Mapping[int, str]]] = {"node": lambda: {self.devices.net: NET}}
         self.drift_checks = DriftChecks()
         drift = ProgramDrift(programs, self._list_pod_devices, links.run)
         self.drift_checks.add_loop("program", {"programs": drift.check_drift}, self.program_watch.wait_for_change)
@@ -93,12 +93,12 @@ class Kernel(Subsystem):
         """Return what is wrong with the host's devices and sysctls."""
         return self.host.errors()
 
-    def check_programs_on(self, devices: Callable[[], Mapping[int, str]]) -> None:
+    def check_programs_on(self, owner: str, devices: Callable[[], Mapping[int, str]]) -> None:
         """Include pod devices (index -> name) in the drift check of the programs' attachments."""
-        self._pod_devices.append(devices)
+        self._pod_devices[owner] = devices
 
     def _list_pod_devices(self) -> dict[int, str]:
-        return {index: name for devices in self._pod_devices for index, name in devices().items()}
+        return {index: name for devices in self._pod_devices.values() for index, name in devices().items()}
 
     async def attach_socket_hooks(self) -> None:
         """Enable socket-level load balancing. A failure is reported in the status."""

@@ -45,6 +45,8 @@ class _MetricsTls(Subsystem):
 class ApiSubsystem(Subsystem):
     """The agent's servers: unix socket, NATS and HTTP."""
 
+    has_independent_loops = True
+
     def __init__(
         self,
         config: Config,

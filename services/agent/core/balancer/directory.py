@@ -106,7 +106,9 @@ class ServiceDirectory:
 
     def __init__(self) -> None:
         self.views = ServiceViews()
-        self.service_changed = Signal[str, ServiceView | None, ServiceView | None]()
+        self.service_changed = Signal[str, ServiceView | None, ServiceView | None](
+            lambda: ((name, None, view) for name, view in self.views.items())
+        )
         """Emits a Service's name, old view and new view. None means that it does not exist."""
         self.changed: dict[str, None] = {}
         self.torn: set[str] = set()

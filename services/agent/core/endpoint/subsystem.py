@@ -202,7 +202,7 @@ class EndpointSubsystem(Subsystem):
 
     def _subscribe(self, kernel: Kernel, node: NodeSubsystem) -> None:
         node.comparison_due.subscribe(self._republication.compare)
-        kernel.check_programs_on(self.endpoints.devices)
+        kernel.check_programs_on("pods", self.endpoints.devices)
         kernel.drift_checks.add("endpoints", EndpointDrift(self.table, kernel.readers.run).check_drift)
         kernel.drift_checks.add("holds", self.holds.check_drift)
         links = LinkDrift(self.endpoints, self.lifecycle.recover, kernel.readers.run)

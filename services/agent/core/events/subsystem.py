@@ -32,6 +32,8 @@ class EventCounters:
 class EventSubsystem(Subsystem):
     """Owns the event log, which also serves as the queue of events to publish."""
 
+    has_independent_loops = True
+
     def __init__(self, bus: Bus, node: NodeName) -> None:
         self.bus = bus
         self.counters = EventCounters()

@@ -48,6 +48,8 @@ from services.agent.core.policy.reconciler import PolicyReconciler
 class FlowSubsystem(Subsystem):
     """Connects the event ring buffers to observers, metrics, recent flows and the recorder."""
 
+    has_independent_loops = True
+
     def __init__(
         self,
         config: Config,

@@ -75,9 +75,9 @@ class NodeSubsystem(Subsystem):
             config.versions, released=read_releases(releases), save=partial(write_releases, releases)
         )
         self._own_pools = (config.pool, config.pool6)
-        self.registered = Signal[Addresses]()
+        self.registered = Signal[Addresses](lambda: [(self.pool.gateways,)] if kernel.host.gateways else [])
         self.comparison_due = Signal[Revision]()
-        self.nodes_changed = Signal[Mapping[NodeName, Node], Iterable[NodeName]]()
+        self.nodes_changed = Signal[Mapping[NodeName, Node], Iterable[NodeName]](self._current_nodes)
         self.pools_changed = Signal[Iterable[Pool]]()
         routing = "native" if config.routing is RoutingMode.NATIVE else f"vxlan:{config.vxlan_port}"
         self._is_unflagged, self._unflagged = False, Wakeup()
@@ -153,6 +153,10 @@ class NodeSubsystem(Subsystem):
             for change in changes:
                 self._check_own_row(change)
                 await self.tables.node_feed.deliver(self._with_mutual_flags(change), self.nodes_changed.emit)
+
+    def _current_nodes(self) -> list[tuple[Mapping[NodeName, Node], Iterable[NodeName]]]:
+        rows = self.tables.nodes.rows(ONE_SHARD)
+        return [(rows, ())] if rows else []
 
     def _with_mutual_flags(self, change: Change[NodeName, Node]) -> Change[NodeName, Node]:
         """Clear ``keeps_pod_addresses`` of all rows while this node's row lacks it.

@@ -29,7 +29,7 @@ from cilia.contracts.ids import NodeName
 from cilia.contracts.messages import Empty
 from cilia.kernel.bird.config import Session
 from cilia.kernel.bird.control import CommandRefused
-from cilia.runtime.concurrency.notify import Broadcast, Signal, Wakeup, finishes_within
+from cilia.runtime.concurrency.notify import Broadcast, Wakeup, finishes_within
 from cilia.runtime.diagnostics.metrics import Metrics
 from cilia.runtime.errors import Refused, Unavailable
 from cilia.runtime.net.spans import family_of
@@ -53,6 +53,7 @@ from services.agent.features.bgp.desired import (
     network_adverts,
     without_cluster_ips,
 )
+from services.agent.features.bgp.exchange import BgpExchange
 from services.agent.features.bgp.host import Host, read_host
 from services.agent.features.bgp.monitor import UNKNOWN, Monitor
 from services.agent.features.bgp.routes import RouteReconciler
@@ -83,7 +84,12 @@ class BgpSubsystem(Subsystem):
     """Reconciles BIRD's sessions and routes with the node's row in the announcements table."""
 
     def __init__(
-        self, config: Config, kernel: Kernel, announced: AnnouncementsSubsystem, balancer: BalancerSubsystem
+        self,
+        config: Config,
+        kernel: Kernel,
+        announced: AnnouncementsSubsystem,
+        balancer: BalancerSubsystem,
+        exchange: BgpExchange,
     ) -> None:
         self._config, self._kernel, self._bus, self._balancer = config, kernel, announced.bus, balancer
         self._speaker = Speaker(config.state_directory)
@@ -99,16 +105,15 @@ class BgpSubsystem(Subsystem):
         """The peerings and exports that had been loaded when the speaker last responded."""
         self._due, self._sessions_changed = Wakeup(), Wakeup()
         self._reconciled = Broadcast()
-        self.sessions_resolved = Signal[list[Session]]()
-        """Emitted with all sessions, before the speaker gets them."""
         self._poll_at = self._passwords_at = self._refresh_at = -math.inf
         self._drained_at = -math.inf  # an agent that starts on a drained node does not warn again
         self._can_hand_over: bool | None = None
         """None until a leaving node has asked its substitutes."""
         self._error = ""
         self._withholds_cluster_ips = False
-        self._egress: Sequence[EgressRoute] | None = ()
+        self._exchange, exchange.why_unadvertised = exchange, self._why_unadvertised
         self._is_used, self._may_lack_routes = asyncio.Event(), False
+        exchange.egress_changed.subscribe(self._on_egress_change)
         balancer.directory.service_changed.subscribe(self._on_service_change)
         announced.changed.subscribe(self._follow_row)
         announced.checking_change.subscribe(self._check_change)
@@ -126,14 +131,12 @@ class BgpSubsystem(Subsystem):
             self._is_used.set()
             self._due.set()
 
-    def set_egress_routes(self, routes: Sequence[EgressRoute] | None) -> None:
-        """Replace the floating egress addresses. None keeps the routes of the previous agent."""
-        if routes != self._egress:
-            self._egress, self._derived_egress = routes, None
-            if self._row:
-                self._due.set()
+    def _on_egress_change(self) -> None:
+        self._derived_egress = None
+        if self._row:
+            self._due.set()
 
-    def why_unadvertised(self, route: EgressRoute) -> str:
+    def _why_unadvertised(self, route: EgressRoute) -> str:
         """Return why no peer gets the route to an egress address, or an empty string."""
         if not (self._row and self._row.peerings):
             return "no CiliumBGPClusterConfig gives the node a peer"
@@ -291,10 +294,11 @@ class BgpSubsystem(Subsystem):
         if self._derived != (row.exports, drain):
             self._derived = (row.exports, drain)
             self._routes.outdated |= self._balancer.directory.views.select_public()
+        egress = self._exchange.egress_routes
         if self._derived_egress != row.exports:
             self._derived_egress = row.exports
-            self._routes.set_egress(each for route in self._egress or () for each in egress_adverts(row.exports, route))
-        is_complete = self._balancer.reconciler.plan.is_complete and self._egress is not None
+            self._routes.set_egress(each for route in egress or () for each in egress_adverts(row.exports, route))
+        is_complete = self._balancer.reconciler.plan.is_complete and egress is not None
         await self._routes.recompute_routes(row.exports, drain, is_complete=is_complete)
         await self._routes.write([each for each in self._monitor.sessions.values() if not isinstance(each, str)])
         if is_poll:
@@ -315,7 +319,7 @@ class BgpSubsystem(Subsystem):
         if (sessions := {each: self._resolve_session(each, host) for each in row.peerings}) != self._monitor.sessions:
             self._monitor.sessions = sessions
             self._sessions_changed.set()
-        self.sessions_resolved.emit([each for each in sessions.values() if not isinstance(each, str)])
+        self._exchange.sessions_resolved.emit([each for each in sessions.values() if not isinstance(each, str)])
 
     def _resolve_session(self, peering: Peering, host: Host) -> Session | str:
         own = tuple(filter(None, (self._config.ipv4, self._config.ipv6)))
@@ -368,7 +372,7 @@ def _read_files(directory: Path, names: Collection[str]) -> Passwords:
     return passwords
 
 
-def open_bgp(core: Core, group: Group, announced: AnnouncementsSubsystem) -> BgpSubsystem:
+def open_bgp(core: Core, group: Group, announced: AnnouncementsSubsystem, exchange: BgpExchange) -> None:
     """Open the feature."""
 
     def open_pods(row: Announcements) -> None:
@@ -376,4 +380,4 @@ def open_bgp(core: Core, group: Group, announced: AnnouncementsSubsystem) -> Bgp
             core.ipcache.reconciler.set_advertised(prefix(each) for export in row.exports for each in export.networks)
 
     announced.changed.subscribe(open_pods)
-    return group.add(BgpSubsystem(core.config, core.kernel, announced, core.balancer))
+    group.add(BgpSubsystem(core.config, core.kernel, announced, core.balancer, exchange))

@@ -4,11 +4,11 @@ from contextlib import suppress
 
 from services.agent.base.subsystem import Group
 from services.agent.core.assembly import Core
-from services.agent.features.bgp.subsystem import BgpSubsystem
+from services.agent.features.bgp.exchange import BgpExchange
 from services.agent.features.egress.saved import policies_file
 
 
-def open_egress(core: Core, group: Group, bgp: BgpSubsystem) -> None:
+def open_egress(core: Core, group: Group, bgp: BgpExchange) -> None:
     """Open the feature. If it is off, remove its saved policies."""
     config, kernel = core.config, core.kernel
     if not config.egress_gateway:

@@ -205,9 +205,7 @@ class LocalGateway:
             balancer.directory.service_changed.unsubscribe(self._on_service)
             for task in self._tasks.values():
                 task.cancel()
-            self.links.clear()  # no replica is left to wait for
             self._secrets.set_wanted(())
-            self._progressed.notify()
 
     @property
     def _lacks_nodes(self) -> bool:

@@ -13,7 +13,7 @@ from cilia.contracts.gateway_denials import AGENT_DENIALS_WAIT, AwaitDenials, De
 from cilia.contracts.gateway_labels import gateway_of
 from cilia.contracts.gateways import AGENT_GATEWAY_AWAIT, GATEWAYS, AwaitGateway, GatewayReplicas
 from cilia.contracts.ids import EndpointId
-from cilia.runtime.concurrency.notify import Signal, Wakeup
+from cilia.runtime.concurrency.notify import AsyncSignal, Signal, Wakeup
 from cilia.runtime.process.lifecycle import Loop
 from cilia.table.subscriber import TableSubscriber
 from services.agent.base.config import Config
@@ -51,7 +51,7 @@ class GatewaySubsystem(Subsystem):
         self._config, self._bus, self._pods, self._balancer, self._flows = config, node.bus, pods, balancer, flows
         self._gateways: dict[str, LocalGateway] = {}
         self._tasks: dict[str, asyncio.Task[None]] = {}
-        self._wakeup = Wakeup()
+        self._wakeup, self._has_scanned = Wakeup(), asyncio.Event()
         pods.changing.subscribe(self._on_pod_change)
 
     def is_ready(self, endpoint: EndpointId) -> bool | None:
@@ -73,21 +73,28 @@ class GatewaySubsystem(Subsystem):
 
     async def await_secrets(self, request: AwaitSecrets) -> None:
         """Wait until the replicas use the current values of some secrets. Raises Unavailable."""
-        await asyncio.gather(*(each.await_secrets(request) for each in self._gateways.values()))
+        await asyncio.gather(*(each.await_secrets(request) for each in await self._list_gateways()))
 
     async def await_client(self, pod: AwaitAddresses) -> None:
         """Wait until the replicas deny a new pod what they must. The caller must set a timeout."""
-        for gateway in [*self._gateways.values()]:
+        for gateway in await self._list_gateways():
             await gateway.await_client(pod)
 
     async def _await_denials(self, request: AwaitDenials) -> DenialsEnforced:
-        obstacles = await asyncio.gather(*(each.await_denials(request) for each in self._gateways.values()))
+        obstacles = await asyncio.gather(*(each.await_denials(request) for each in await self._list_gateways()))
         checks_listeners = all(each.checks_listeners for each in self._gateways.values())
         return DenialsEnforced(next(filter(None, obstacles), ""), checks_listeners)
 
     async def _await_gateway(self, request: AwaitGateway) -> GatewayReplicas:
+        await self._list_gateways()
         gateway = self._gateways.get(request.gateway)
         return await gateway.await_sequence(request) if gateway else GatewayReplicas()
+
+    async def _list_gateways(self) -> "list[LocalGateway]":
+        """Return the gateways. After a restart, they are not known until the loop runs."""
+        if not self._has_scanned.is_set() and self._find_replicas():
+            await self._has_scanned.wait()
+        return [*self._gateways.values()]
 
     def _on_pod_change(self, before: Pod | None, pod: Pod) -> None:
         if gateway_of(pod.labels) or (before and gateway_of(before.labels)):
@@ -102,6 +109,7 @@ class GatewaySubsystem(Subsystem):
 
     async def _run(self) -> None:
         while not self._find_replicas():
+            self._has_scanned.set()
             await self._wakeup.wait()
         from services.agent.features.gateway.local import LocalGateway, Sources
 
@@ -114,6 +122,7 @@ class GatewaySubsystem(Subsystem):
                 replicas = self._find_replicas()
                 for name in self._gateways.keys() - replicas.keys():
                     self._tasks.pop(name).cancel()
+                    self._gateways[name].set_replicas((), group)  # ends the waits for them
                     table.drop_shard(self._gateways.pop(name).shard)
                 for name, pods in replicas.items():
                     if name not in self._gateways:
@@ -121,6 +130,7 @@ class GatewaySubsystem(Subsystem):
                         self._tasks[name] = group.create_task(gateway.run())
                         table.add_shard(gateway.shard)
                     self._gateways[name].set_replicas(pods, group)
+                self._has_scanned.set()
                 await self._wakeup.wait(RESCAN_SECONDS if replicas else None)
 
     async def _watch_table(self, sources: "Sources") -> None:
@@ -131,8 +141,9 @@ class GatewaySubsystem(Subsystem):
                     gateway.touch_parts((*change.upserts, *change.removes))
 
 
-def open_gateway(core: Core, group: Group) -> GatewaySubsystem:
-    """Open the feature. The node's confirmation of a new pod waits for the replicas."""
+def open_gateway(core: Core, group: Group, awaiting_secrets: AsyncSignal[AwaitSecrets]) -> GatewaySubsystem:
+    """Open the feature. The node's confirmation of a new pod or secret waits for the replicas."""
     gateways = group.add(GatewaySubsystem(core.config, core.node, core.pods, core.balancer, core.http_flows))
     core.endpoints.holds.confirming_pod.subscribe(gateways.await_client)
+    awaiting_secrets.subscribe(gateways.await_secrets)
     return gateways

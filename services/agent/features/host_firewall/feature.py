@@ -2,12 +2,12 @@
 
 from services.agent.base.subsystem import Group
 from services.agent.core.assembly import Core
-from services.agent.features.bgp.subsystem import BgpSubsystem
+from services.agent.features.bgp.exchange import BgpExchange
 from services.agent.features.host_firewall.disabled import DisabledHostFirewall
 from services.agent.features.mesh.subsystem import MeshSubsystem
 
 
-def open_host_firewall(core: Core, group: Group, mesh: MeshSubsystem, bgp: BgpSubsystem) -> None:
+def open_host_firewall(core: Core, group: Group, mesh: MeshSubsystem, bgp: BgpExchange) -> None:
     """Open the feature, which guards the flows of the core, the mesh and BGP."""
     if not core.config.host_firewall:
         group.add(DisabledHostFirewall(core.config, core.bus))

@@ -43,7 +43,7 @@ from services.agent.core.host.subsystem import HostSubsystem
 from services.agent.core.ipcache.subsystem import IpcacheSubsystem
 from services.agent.core.node.subsystem import NodeSubsystem
 from services.agent.core.policy.subsystem import PolicySubsystem
-from services.agent.features.bgp.subsystem import BgpSubsystem
+from services.agent.features.bgp.exchange import BgpExchange
 from services.agent.features.host_firewall.connections import read_sockets
 from services.agent.features.host_firewall.disabled import COPIES_FILE, register_state
 from services.agent.features.host_firewall.fallback import REFRESH_SECONDS
@@ -102,7 +102,7 @@ class HostFirewallSubsystem(Subsystem):
         kernel.host.updated.subscribe(self._on_devices)
         kernel.drift_checks.add("host firewall", self._check_drift)
 
-    def guard_peers(self, services: ServiceDirectory, mesh: MeshSubsystem, bgp: BgpSubsystem) -> None:
+    def guard_peers(self, services: ServiceDirectory, mesh: MeshSubsystem, bgp: BgpExchange) -> None:
         """Guard the flows to the API servers, the remote clusters and the routers."""
         if self._config.kubernetes.enabled:
             services.service_changed.subscribe(self._around.set_service)

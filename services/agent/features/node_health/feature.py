@@ -25,7 +25,7 @@ def open_node_health(core: Core, group: Group, *, plan: Callable[[], Plan], othe
     link = HealthLink(kernel, endpoints.links, endpoints.table)
     endpoint = HealthEndpoint(config, link, HealthPort(config, core.balancer.reconciler.keep_unlisted, core.pods).keep)
     health = group.add(HealthSubsystem(config, partial(record_peer, core.events.log), endpoint))
-    kernel.check_programs_on(link.devices)
+    kernel.check_programs_on("health", link.devices)
     kernel.host.updated.subscribe(endpoint.check_soon)
     endpoints.link_watch.host_ends.health_routes = link.routes
     endpoints.link_watch.damaged.subscribe(endpoint.check_soon)

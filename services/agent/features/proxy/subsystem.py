@@ -10,7 +10,7 @@ import asyncio
 import math
 import os
 import time
-from collections.abc import Awaitable, Callable, Iterable, Mapping, Set
+from collections.abc import Iterable, Mapping, Set
 from dataclasses import dataclass
 from typing import Final
 
@@ -318,11 +318,6 @@ class ProxySubsystem(Subsystem):
         )
 
 
-def open_proxy(core: Core, group: Group, await_gateways: Callable[[AwaitSecrets], Awaitable[None]]) -> None:
-    """Open the feature.
-
-    Args:
-        await_gateways: Waits until the node's gateway replicas use the current secrets too.
-    """
-    proxy = group.add(ProxySubsystem(core.config, core.kernel, core.bus, core.policy.reconciler, core.endpoints))
-    proxy.awaiting_secrets.subscribe(await_gateways)
+def open_proxy(core: Core, group: Group) -> ProxySubsystem:
+    """Open the feature."""
+    return group.add(ProxySubsystem(core.config, core.kernel, core.bus, core.policy.reconciler, core.endpoints))

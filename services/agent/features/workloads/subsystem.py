@@ -203,16 +203,16 @@ class HostPorts:
             self._served[pod.id] = view
 
 
-def open_workloads(core: Core, group: Group, overrides: NodeOverrides | None) -> WorkloadSubsystem | None:
+def open_workloads(core: Core, group: Group, overrides: NodeOverrides) -> WorkloadSubsystem | None:
     """Open the local redirects, and with Kubernetes also the subsystem that is returned.
 
     Args:
-        overrides: Those with which the agent has started; None if it has loaded none.
+        overrides: Those with which the agent has started.
     """
     config = core.config
     redirects = group.add(Redirects(config.node, core.balancer, core.pods))
     if not config.kubernetes.enabled:
         return None
     workloads = group.add(WorkloadSubsystem(config, core.node, core.endpoints, core.host, core.balancer, redirects))
-    workloads.machine_changed.subscribe(group.add(overrides or NodeOverrides(config, Machine())).observe)
+    workloads.machine_changed.subscribe(group.add(overrides).observe)
     return workloads

@@ -24,6 +24,8 @@ if TYPE_CHECKING:
 class HttpFlowSubsystem(Subsystem):
     """The reader of Envoy's access log."""
 
+    has_independent_loops = True
+
     def __init__(self, config: Config, kernel: Kernel, flows: FlowSubsystem) -> None:
         self._ct4 = self.own(kernel.objects.map(CT4))
         self._ct6 = self.own(kernel.objects.map(CT6))

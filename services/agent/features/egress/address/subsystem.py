@@ -10,7 +10,7 @@ from services.agent.base.datapath.kernel import Kernel
 from services.agent.base.subsystem import Subsystem
 from services.agent.core.events.log import EventLog
 from services.agent.features.bgp.desired import EgressRoute
-from services.agent.features.bgp.subsystem import BgpSubsystem
+from services.agent.features.bgp.exchange import BgpExchange
 from services.agent.features.egress.address.election import Rank, Ranks, node_id
 from services.agent.features.egress.address.speaker import GatewaySpeaker, KernelClaims
 from services.agent.features.egress.policies import EgressPolicies, EgressReport
@@ -28,7 +28,7 @@ class FloatingAddresses(Subsystem):
         kernel: Kernel,
         policies: EgressPolicies,
         *,
-        bgp: BgpSubsystem,
+        bgp: BgpExchange,
         log: EventLog,
         claims: KernelClaims,
     ) -> None:

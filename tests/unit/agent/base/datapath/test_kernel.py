@@ -111,8 +111,8 @@ async def test_kernel_resources_are_released_when_agent_fails(setting: Setting) 
 
 async def test_drift_check_repairs_bpf_programs_on_pod_devices(setting: Setting) -> None:
     async with open_kernel(config()) as kernel:
-        kernel.check_programs_on(lambda: {7: "lxc1"})
-        kernel.check_programs_on(lambda: {8: "lxc0"})
+        kernel.check_programs_on("pods", lambda: {7: "lxc1"})
+        kernel.check_programs_on("health", lambda: {8: "lxc0"})
         (look,) = kernel.drift_checks.groups["program"].checks.values()
         (drift,) = await look()
     assert setting.repaired == [{3: "cilia_net", 7: "lxc1", 8: "lxc0"}]

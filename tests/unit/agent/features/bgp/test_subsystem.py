@@ -18,6 +18,7 @@ from services.agent.base.reconcile.plan import Status
 from services.agent.core.balancer.change_check import ChangeCheck
 from services.agent.features.announced_addresses import AnnouncementsSubsystem
 from services.agent.features.bgp import monitor, speaker, subsystem
+from services.agent.features.bgp.exchange import BgpExchange
 from services.agent.features.bgp.host import read_host
 from tests.fakes.clock import in_fake_time
 from tests.unit.agent.features.bgp.test_routes import PLAIN, TAGGED, WEB
@@ -55,8 +56,9 @@ class Node:
     @asynccontextmanager
     async def started(self):
         self.announced, kernel = AnnouncementsSubsystem(self.bus, "n1"), MagicMock()
+        self.exchange = BgpExchange()
         kernel.links.run = self.run_in_kernel
-        self.bgp = subsystem.BgpSubsystem(self.config, kernel, self.announced, self.balancer)
+        self.bgp = subsystem.BgpSubsystem(self.config, kernel, self.announced, self.balancer, self.exchange)
         async with running(*map(self.bgp.loops().get, ("bgp", "bgp sessions"))):
             await self.follow(ROW)
             yield

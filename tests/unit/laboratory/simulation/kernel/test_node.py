@@ -11,6 +11,8 @@ from cilia.runtime.process.lifecycle import supervise
 from laboratory.simulation.kernel.node import MemoryNode
 from services.agent.__main__ import open_subsystems
 from services.agent.base.config import Config
+from services.agent.base.restarts import Restarts
+from services.agent.features.workloads.overrides import NodeOverrides
 from tests.fakes.bus import Broker
 from tests.fakes.clock import in_fake_time
 
@@ -25,7 +27,9 @@ async def run_agent(node: MemoryNode, name: str, directory: Path, seconds: float
     )
     stop = asyncio.Event()
     async with AsyncExitStack() as stack:
-        subsystems = await open_subsystems(config, node.open_kernel(), Broker().bus(), Metrics(), stack)
+        subsystems = await open_subsystems(
+            node.open_kernel(), Broker().bus(), Metrics(), stack, overrides=NodeOverrides(config), restarts=Restarts()
+        )
         asyncio.get_running_loop().call_later(seconds, stop.set)
         loops = {name: loop for subsystem in subsystems for name, loop in subsystem.loops().items() if name != "socket"}
         await supervise(loops, stop=stop)

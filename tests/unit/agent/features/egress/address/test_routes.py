@@ -24,7 +24,7 @@ async def metrics(node):
 @in_fake_time
 async def test_address_is_advertised_only_while_the_gateway_is_ready_and_selected(node):
     async with node.started():
-        agent = Agent("n1", "bgp", [ADDRESS], bgp=node.bgp)
+        agent = Agent("n1", "bgp", [ADDRESS], bgp=node.exchange)
         agent.subsystem.set_ready({GROUP})
         await node.follow(Announcements())
         assert agent.problem().startswith(f"{ADDRESS} is not announced: no CiliumBGPClusterConfig")
@@ -47,7 +47,7 @@ async def test_drained_gateway_keeps_a_less_preferred_route(node, tmp_path):
         return next(line for line in (tmp_path / "bgp" / CONFIG_FILE).read_text().splitlines() if start in line)
 
     async with node.started():
-        agent = Agent("n1", "bgp", [ADDRESS], bgp=node.bgp)
+        agent = Agent("n1", "bgp", [ADDRESS], bgp=node.exchange)
         agent.subsystem.set_ready({GROUP})
         assert "ORIGIN_IGP; accept;" in await read_filter()
         agent.set_policy(drained="n1")
@@ -58,11 +58,11 @@ async def test_drained_gateway_keeps_a_less_preferred_route(node, tmp_path):
 @in_fake_time
 async def test_restarted_agent_keeps_the_route_until_the_gateway_knows_its_state(node):
     async with node.started():
-        Agent("n1", "bgp", [ADDRESS], bgp=node.bgp).subsystem.set_ready({GROUP})
+        Agent("n1", "bgp", [ADDRESS], bgp=node.exchange).subsystem.set_ready({GROUP})
         assert (before := await metrics(node))
     node.balancer.reconciler.plan.is_complete = False
     async with node.started():
-        agent = Agent("n1", "bgp", [ADDRESS], bgp=node.bgp)
+        agent = Agent("n1", "bgp", [ADDRESS], bgp=node.exchange)
         node.balancer.reconciler.plan.is_complete = True
         assert await metrics(node) == before
         agent.subsystem.set_ready(set())

@@ -1,0 +1,1 @@
+"""Makes each loop of the agent fail under traffic."""
