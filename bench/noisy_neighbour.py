@@ -22,14 +22,21 @@ Figures:
 - ``neighbour.FLOOD.loss``: packets without a reply, on an established flow and from new ports.
 - ``neighbour.rr.ratio``, ``neighbour.policy_realised.ratio``: the worst flood's ratio.
   ``neighbour.loss``: the sum over the floods. All three exclude the control.
+
+Then an external host sends a SYN flood, once to a NodePort and once to a port of the node itself:
+
+- ``neighbour.syn_flood.served.ratio``: the real clients that the NodePort serves without a
+  retransmission, divided by those that the node's own port serves.
+- ``neighbour.syn_flood.loss``: established connections to the NodePort that no longer respond.
 """
 
 import argparse
 import asyncio
 import os
+import socket
 import sys
 from collections.abc import Callable, Iterator, Mapping
-from contextlib import AbstractContextManager, ExitStack, contextmanager, nullcontext
+from contextlib import AbstractContextManager, ExitStack, closing, contextmanager, nullcontext, suppress
 from dataclasses import dataclass
 from functools import partial
 from itertools import count
@@ -46,11 +53,16 @@ from cilia.cli.localcluster.layout import netns_path
 from cilia.cli.localcluster.machine import Machine
 from cilia.cli.localcluster.pod import Pod
 from cilia.cli.localcluster.traffic import steady_udp
+from cilia.contracts.agent import MapList
+from cilia.contracts.messages import Empty
+from laboratory.balancing.control import Services
+from laboratory.balancing.manifests import NAMESPACE, service
 from laboratory.policies import Policies
 from laboratory.rounds import Rounds, ratios
-from laboratory.traffic.attempts import reaches_udp
+from laboratory.traffic.attempts import reaches_tcp, reaches_udp
 from laboratory.traffic.echo_servers import echoing
 from laboratory.traffic.flood import flooding
+from laboratory.traffic.syn_flood import syn_flooding
 
 S = TypeVar("S")
 QUIET, CONTROL = "quiet", "loopback"
@@ -68,6 +80,9 @@ ECHO, RESOLVER, CLOSED = 7, 53, 9
 OPEN: Final = (10_000, 60_000)
 """The ports of the sink pod that policy allows. No process listens on them."""
 QUERIES_PER_SECOND: Final = 4000
+SYNS_PER_SECOND: Final = 20_000
+CLIENTS, QUICK_CLIENTS, ESTABLISHED = 500, 100, 50
+NODE_PORT, OWN_PORT = 30_007, 7007
 POLICIES: Final = """
 apiVersion: cilium.io/v2
 kind: CiliumNetworkPolicy
@@ -142,6 +157,7 @@ def measure(turns: Rounds, rounds: int, loss_seconds: float) -> Iterator[Figure]
         yield from measure_requests(here, generator, turns, rounds)
         yield from measure_policy(here, turns, rounds)
         yield from measure_loss(here, turns, loss_seconds)
+        yield from asyncio.run(measure_syn_flood(here, CLIENTS if loss_seconds == LOSS_SECONDS else QUICK_CLIENTS))
 
 
 @contextmanager
@@ -211,6 +227,48 @@ async def count_lost(here: Neighbours, seconds: float) -> float:
             lost += not await reaches_udp(here.user, here.resolver.ipv4, RESOLVER, seconds=2.0)
             await asyncio.sleep(0.01)
     return lost + tally.lost
+
+
+async def measure_syn_flood(here: Neighbours, clients: int) -> list[Figure]:
+    """Count the clients that get through, once the flood has had time to fill the pod's quota."""
+    cluster, world, node = here.cluster, here.resolver, here.cluster.host("node1")
+    backend = cluster.pod("node1", NAMESPACE, "flooded", {"app": "web"})
+    ports = [{"port": ECHO, "nodePort": NODE_PORT}]
+    Services(cluster).apply(service(type="NodePort", ports=ports))
+    maps = cluster.agent_call("node1", "map-list", Empty(), MapList).maps
+    fill_seconds = next(each.max_entries for each in maps if each.name == "cilia_ct4") / 2 / SYNS_PER_SECOND
+    served = {}
+    async with echoing([backend], tcp=[ECHO]), echoing([node], tcp=[OWN_PORT]):
+        established = [await connect(world, node.ipv4, NODE_PORT) for _ in range(ESTABLISHED)]
+        for port in (OWN_PORT, NODE_PORT):
+            with syn_flooding(world, node.ipv4, port, per_second=SYNS_PER_SECOND):
+                await asyncio.sleep(fill_seconds if port == NODE_PORT else ADVANCE_SECONDS)
+                attempts = []
+                for _ in range(clients):
+                    attempts.append(asyncio.create_task(reaches_tcp(world, node.ipv4, port, seconds=0.9)))
+                    await asyncio.sleep(0.02)
+                served[port] = sum(await asyncio.gather(*attempts))
+        lost = sum(await asyncio.gather(*(is_lost(*each) for each in established)))
+    return [
+        summarize("neighbour.syn_flood.served.ratio", "ratio", [served[NODE_PORT] / served[OWN_PORT]]),
+        summarize("neighbour.syn_flood.loss", "connections", [lost]),
+    ]
+
+
+async def connect(client: Machine, address: str, port: int) -> tuple[asyncio.StreamReader, asyncio.StreamWriter]:
+    """Open a TCP connection."""
+    opened = client.open_socket(socket.SOCK_STREAM, to=address)
+    opened.setblocking(False)
+    await asyncio.get_running_loop().sock_connect(opened, (address, port))
+    return await asyncio.open_connection(sock=opened)
+
+
+async def is_lost(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> bool:
+    """Return True if a connection to an echo server no longer responds, and close it."""
+    with closing(writer), suppress(OSError):
+        writer.write(b"x")
+        return await asyncio.wait_for(reader.read(1), 2) != b"x"
+    return True
 
 
 def during(floods: Mapping[str, Flood], measurement: Callable[[], S]) -> dict[str, Callable[[], S]]:

@@ -12,6 +12,7 @@
 #include "lib/dns/adopt.h"
 #include "lib/dns/proxy.h"
 #include "lib/dns/review.h"
+#include "lib/emit/claims.h"
 #include "lib/emit/l3_device.h"
 #include "lib/fast/path.h"
 #include "lib/parse/offload.h"
@@ -293,6 +294,12 @@ int from_uplink(struct __sk_buff *ctx)
 	if (!state)
 		return TC_ACT_SHOT;
 	state->parse_verdict = parse(ctx, &state->packet);
+	if (unlikely(state->parse_verdict || state->packet.protocol == IPPROTO_ICMP6)) {
+		int action = defend_claims(ctx);
+
+		if (action != TC_ACT_UNSPEC)
+			return action;
+	}
 	if (is_strict && arrived_in_clear(ctx, state))
 		return drop(ctx, &state->packet, NULL, -DROP_UNENCRYPTED);
 	if (!state->parse_verdict && overlay_ifindex && is_to_tunnel(&state->packet))

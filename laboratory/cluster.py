@@ -17,7 +17,7 @@ _CRASH: Final = re.compile(
     r"^(?:[ +]*(?:Exception Group )?Traceback \(most recent|Fatal Python error).*(?:\n(?!\d|{).*)*|^cilia-[a-z-]+: .*",
     re.MULTILINE,
 )
-"""A traceback up to the next log record, or the line with which a component exits after an error."""
+"""A traceback up to the next log record, or the line with which a component exits on an error."""
 
 
 class Crashed(AssertionError):

@@ -6,8 +6,8 @@ update the router's cache.
 
 import os
 import time
-from collections.abc import Callable, Iterator
-from contextlib import AbstractContextManager, ExitStack, closing
+from collections.abc import Iterator
+from contextlib import ExitStack, closing
 from typing import Final
 
 from bench.report import Figure, summarize
@@ -22,24 +22,21 @@ SETTLE_SECONDS: Final = 1.5
 
 
 def measure_failover() -> Iterator[Figure]:
-    """Measure three faults of the announcing node: agent killed, agent frozen, and link down."""
+    """Take the announcing node's link down, three times."""
     with ExitStack() as stack:
         cluster = LocalCluster.up(f"bench-{os.getpid()}", external_host=True)
         stack.callback(cluster.down)
         site = stack.enter_context(closing(Site(cluster)))
         segment = Segment(site)
         ipv4, ipv6 = segment.announce(externalTrafficPolicy="Local").announced_ips
-        faults = ((ipv4, segment.killed), (ipv6, segment.frozen), (ipv4, segment.unplugged))
-        yield summarize("services.l2.failover.s", "s", [_fail_over(site, segment, *each) for each in faults])
+        yield summarize("services.l2.failover.s", "s", [_fail_over(site, segment, each) for each in (ipv4, ipv6, ipv4)])
 
 
-def _fail_over(
-    site: Site, segment: Segment, address: str, fault: Callable[[str], AbstractContextManager[None]]
-) -> float:
+def _fail_over(site: Site, segment: Segment, address: str) -> float:
     time.sleep(SETTLE_SECONDS)
     former = ask(site.world, Target(address, PORT)).backend
     holder, began = segment.believed(address), time.monotonic()
-    with fault(holder):
+    with segment.unplugged(holder):
         block_until(lambda: segment.believed(address) not in ("", holder))
         assert ask(site.world, Target(address, PORT)).backend != former
         seconds = time.monotonic() - began

@@ -61,6 +61,7 @@ HOST_GUARDS: Final = MapLayout("cilia_host_guards", MapKind.LPM_TRIE, structs.HO
 HOST_STATE: Final = MapLayout("cilia_host_state", MapKind.HASH, codec.U32, structs.HOST_STATE, 4)
 HTTP_PROXY: Final = MapLayout("cilia_http_proxy", MapKind.ARRAY, codec.U32, structs.HTTP_PROXY, 1)
 IPCACHE: Final = MapLayout("cilia_ipcache", MapKind.LPM_TRIE, structs.IPCACHE_KEY, structs.IPCACHE_ENTRY, 512000, 0x1)
+L2_CLAIMS: Final = MapLayout("cilia_l2_claims", MapKind.HASH, structs.HOST_ADDRESS_KEY, structs.L2_CLAIM, 16384, 0x1)
 LOADS: Final = MapLayout("cilia_loads", MapKind.HASH, structs.BACKEND, codec.U32, 65536, 0x1)
 MAGLEV: Final = MapLayout("cilia_maglev", MapKind.HASH, structs.SLOT_KEY, codec.raw(896), 131072, 0x1)
 METRICS: Final = MapLayout("cilia_metrics", MapKind.PERCPU_ARRAY, codec.U32, structs.METRIC, 2048)

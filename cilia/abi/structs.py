@@ -1723,35 +1723,6 @@ class DnsUse(NamedTuple):
 DNS_USE: Final = Codec("struct dns_use", 48, DnsUse.pack, DnsUse.unpack)
 
 
-EGRESS_CLAIM_FORMAT = Struct("=I6s2x")
-
-
-class EgressClaim(NamedTuple):
-    """``struct egress_claim``, 12 bytes."""
-
-    ifindex: int  # __u32
-    mac: bytes  # __u8[6]
-
-    def pack(self) -> bytes:
-        return EGRESS_CLAIM_FORMAT.pack(self.ifindex, exact(self.mac, 6))
-
-    @classmethod
-    def of(cls, v: tuple[Any, ...]) -> Self:
-        """Build from the values of the flat format."""
-        return tuple.__new__(cls, [v[0], v[1]])
-
-    @classmethod
-    def unpack(cls, data: Buffer) -> Self:
-        return cls.of(EGRESS_CLAIM_FORMAT.unpack(data))
-
-    @classmethod
-    def unpack_each(cls, data: Buffer) -> Iterator[Self]:
-        return map(cls.of, EGRESS_CLAIM_FORMAT.iter_unpack(data))
-
-
-EGRESS_CLAIM: Final = Codec("struct egress_claim", 12, EgressClaim.pack, EgressClaim.unpack)
-
-
 EGRESS_EXIT_FORMAT = Struct("=16sIBBB1x")
 
 
@@ -2978,6 +2949,35 @@ class IpcacheKey(NamedTuple):
 
 
 IPCACHE_KEY: Final = Codec("struct ipcache_key", 20, IpcacheKey.pack, IpcacheKey.unpack)
+
+
+L2_CLAIM_FORMAT = Struct("=I6s2x")
+
+
+class L2Claim(NamedTuple):
+    """``struct l2_claim``, 12 bytes."""
+
+    ifindex: int  # __u32
+    mac: bytes  # __u8[6]
+
+    def pack(self) -> bytes:
+        return L2_CLAIM_FORMAT.pack(self.ifindex, exact(self.mac, 6))
+
+    @classmethod
+    def of(cls, v: tuple[Any, ...]) -> Self:
+        """Build from the values of the flat format."""
+        return tuple.__new__(cls, [v[0], v[1]])
+
+    @classmethod
+    def unpack(cls, data: Buffer) -> Self:
+        return cls.of(L2_CLAIM_FORMAT.unpack(data))
+
+    @classmethod
+    def unpack_each(cls, data: Buffer) -> Iterator[Self]:
+        return map(cls.of, L2_CLAIM_FORMAT.iter_unpack(data))
+
+
+L2_CLAIM: Final = Codec("struct l2_claim", 12, L2Claim.pack, L2Claim.unpack)
 
 
 METRIC_FORMAT = Struct("=QQ")

@@ -8,6 +8,7 @@ The soak's traffic runs throughout. Nothing forbidden may pass, running pods los
 agent's process remains, and its descriptors and threads return to their first number.
 """
 
+import json
 import signal
 import sys
 import time
@@ -15,10 +16,12 @@ import traceback
 from contextlib import nullcontext, suppress
 from urllib.request import urlopen
 
+from cilia.cli.localcluster.layout import netns_path
 from cilia.cli.localcluster.processes import AGENT_METRICS_PORT
 from cilia.contracts.agent import AgentStatus
 from cilia.contracts.messages import Empty
 from cilia.runtime.errors import Failure
+from cilia.runtime.net.netns import inside
 from laboratory.policies import Policies
 from tests.chaos.journal import Journal, Violation
 from tests.soak.changes import apply_policies
@@ -92,11 +95,15 @@ class LoopDriver(Driver):
         return "\n".join((status.ailment, *status.warnings))
 
     def _run_status(self):
-        return Policies(self.site.east).cilia("status", "-o", "json").stdout
+        checks = json.loads(Policies(self.site.east).cilia("status", "-o", "json").stdout)["checks"]
+        return "\n".join(f"{each['part']}: {each['detail']}" for each in checks if each["level"] != "ok")
 
     def _read_metrics(self):
-        east = self.site.east
-        with east.entered(), urlopen(f"http://{east.state.nodes[1].ipv4}:{AGENT_METRICS_PORT}/metrics", timeout=5) as f:
+        host = self.site.east.host(NODE)  # its firewall admits no other client
+        with (
+            inside(netns_path(host.network)),
+            urlopen(f"http://{host.ipv4}:{AGENT_METRICS_PORT}/metrics", timeout=5) as f,
+        ):
             return "".join(line for line in f.read().decode().splitlines() if line.startswith("cilia_loop_failure"))
 
 

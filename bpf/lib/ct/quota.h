@@ -1,6 +1,7 @@
 /* SPDX-License-Identifier: (GPL-2.0-only OR BSD-2-Clause) */
 /* Conntrack quotas. An endpoint may use a fraction of the free entries, so it can never take the
- * last of them. No flow needs to be evicted as long as the agent deletes the flows that have ended.
+ * last of them. At its quota, a new TCP connection replaces one of the endpoint's own half-open
+ * ones. No other flow needs to be evicted as long as the agent deletes the flows that have ended.
  *
  * Quotas do not apply while the agent is down, because ended flows are not counted then. A full
  * table evicts long-idle flows instead.
@@ -15,6 +16,7 @@
 #include "lib/base/drop_reasons.h"
 #include "lib/base/likely.h"
 #include "lib/base/packet.h"
+#include "lib/parse/l4.h"
 #include "lib/table/search.h"
 #include "lib/table/slots.h"
 #include "lib/table/store.h"
@@ -26,6 +28,11 @@
  * The agent reserves more slots than that for each CPU. Small tables are counted exactly. */
 #define MAX_FLOW_BATCH       32
 #define SLOTS_PER_BATCH_FLOW 4096
+
+/* Sets that are searched for a half-open flow. The oldest of several is evicted, so a handshake that
+ * has just begun survives. The search ends early once it has a flow. */
+#define MIN_HALF_OPEN_SETS 4
+#define MAX_HALF_OPEN_SETS 32
 
 static __always_inline struct flow_account *flow_account(void)
 {
@@ -125,9 +132,69 @@ static __always_inline void count_deleted(struct flow_account *account, struct f
 	}
 }
 
+/* Return the highest age_of() among a set's half-open flows with the quota of `fresh`, or 0. */
+__noinline __u64 oldest_half_open(__u32 family, __u32 line, const struct ct_entry *fresh)
+{
+	__u64 oldest = 0;
+
+#pragma nounroll
+	for (__u32 i = 0; i < TABLE_CELLS; i++) {
+		__u64 age = age_of(family, line, i);
+		const struct ct_entry *entry;
+
+		if (age < AGE_HALF_OPEN || age < oldest)
+			continue;
+		entry = entry_at(family, age % TABLE_MAX_SLOTS);
+		if (entry && fresh && entry->endpoint == fresh->endpoint &&
+		    entry->is_outgoing == fresh->is_outgoing)
+			oldest = age;
+	}
+	return oldest;
+}
+
+/* Evict a half-open flow with the quota of `fresh`; returns false if a random sample has none. */
+__noinline bool evict_half_open(__u32 family, const struct ct_entry *fresh)
+{
+	struct flow_account *account = flow_account();
+	__u32 first = bpf_get_prandom_u32(), found = 0, born;
+	const struct ct_entry *entry;
+	struct flow_share *share;
+	__u64 oldest = 0;
+
+#pragma nounroll
+	for (__u32 i = 0; i < MAX_HALF_OPEN_SETS && (i < MIN_HALF_OPEN_SETS || !oldest); i++) {
+		__u32 line = 1 + (first + i) % header_of(family)->sets;
+		__u64 age = oldest_half_open(family, line, fresh);
+
+		if (age > oldest) {
+			oldest = age;
+			found = line;
+		}
+	}
+	if (!oldest || !swap_cell(line_at(family, found), 0, oldest, 0))
+		return false;
+	entry = entry_at(family, oldest % TABLE_MAX_SLOTS);
+	share = entry ? flow_share_of(entry, family == 6) : NULL;
+	if (entry && share && account) {
+		born = entry->born;
+		count_deleted(account, share, family == 6, born == account->sweep);
+	}
+	release_slot(family, oldest % TABLE_MAX_SLOTS);
+	return true;
+}
+
+/* Make room within a full quota for a new TCP connection, which has two entries if it calls a
+ * service. Returns false if that fails. */
+static __always_inline bool replaces_half_open(const struct packet *packet,
+					       const struct ct_entry *fresh)
+{
+	return is_syn(packet) && evict_half_open(packet->family, fresh) &&
+	       (!fresh->role || evict_half_open(packet->family, fresh));
+}
+
 /* Insert a new entry and count it against the quota of its owner; returns 0 or a verdict. If
- * another CPU has inserted the same key meanwhile, that entry stays. No flow is evicted while
- * quotas apply.
+ * another CPU has inserted the same key meanwhile, that entry stays. No flow of another quota
+ * is evicted while quotas apply.
  *
  * `checks_quota` is false for a service entry, which the quota admits with its backend entry. */
 static __always_inline int insert_flow(const struct packet *packet, const struct ct_key *key,
@@ -140,7 +207,8 @@ static __always_inline int insert_flow(const struct packet *packet, const struct
 
 	if (!account || !share)
 		return -DROP_CT_CREATE;
-	if (checks_quota && !has_flow_quota(account, share, ipv6))
+	if (checks_quota && !has_flow_quota(account, share, ipv6) &&
+	    !replaces_half_open(packet, entry))
 		return -DROP_CT_QUOTA;
 	entry->born = account->sweep;
 	error =

@@ -17,6 +17,7 @@
 
 #define EVICTION_SETS 3 /* sets sampled for an eviction: about 12 flows in a full table */
 #define STORE_TRIES   3
+#define AGE_HALF_OPEN (1ULL << 63) /* so that a SYN flood evicts its own flows */
 
 enum {
 	STORE_REPLACES = 1, /* replace an entry with the same key; otherwise that entry stays */
@@ -45,8 +46,16 @@ __noinline int swap_cell(struct table_line *set, __u32 home, __u32 old, __u32 ce
 	return false;
 }
 
+/* Return true for a TCP connection whose client has sent a SYN, but no ACK. */
+static __always_inline bool is_half_open(const struct ct_entry *entry)
+{
+	__u8 flags = entry->initiator ? entry->side[1].tcp_flags : entry->side[0].tcp_flags;
+
+	return (flags & (TCP_SYN | TCP_ACK)) == TCP_SYN && !(entry->state & CT_DENIED);
+}
+
 /* Return the idle time of a cell's flow, in ticks, in the upper 32 bits, and the cell in the lower
- * 32 bits. Returns 0 if the cell is empty. */
+ * 32 bits. A half-open flow also has the bit AGE_HALF_OPEN. Returns 0 if the cell is empty. */
 __noinline __u64 age_of(__u32 family, __u32 line, __u32 position)
 {
 	const struct table_line *set = line_at(family, line);
@@ -57,11 +66,11 @@ __noinline __u64 age_of(__u32 family, __u32 line, __u32 position)
 	if (!entry)
 		return 0;
 	idle = coarse_now() - entry->last_seen;
-	return (__u64)(idle > 0 ? idle : 0) << 32 | cell;
+	return (is_half_open(entry) ? AGE_HALF_OPEN : 0) | (__u64)(idle > 0 ? idle : 0) << 32 | cell;
 }
 
-/* Remove the longest-idle flow of `sets` sets, starting at `line`. Returns its slot, which is still
- * allocated, or NO_SLOT. */
+/* Remove the flow of `sets` sets, starting at `line`, that has the highest age_of(). Returns its
+ * slot, which is still allocated, or NO_SLOT. */
 __noinline __u32 evict(__u32 family, __u32 line, __u32 sets)
 {
 	__u32 found = 0;

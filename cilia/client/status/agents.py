@@ -100,7 +100,10 @@ def _loop_warnings(loop: LoopStatus) -> Iterator[str]:
         case LoopName.FLOWS if loop.failures and not loop.is_quiet:
             yield f"{loop.failures} flow events were not shown: {loop.last_error}"
         case LoopName.FLOW_QUOTA if loop.pending:
-            yield f"{loop.last_error}: at the conntrack quota, so new flows are dropped until others end"
+            yield (
+                f"{loop.last_error}: at the conntrack quota, so new connections replace half-open ones, or are "
+                f"dropped; {count(loop.failures, 'packet')} dropped"
+            )
         case LoopName.SOCKET_HOOKS | LoopName.SOCKETS | LoopName.XDP | LoopName.POD_LABELS if loop.last_error:
             yield loop.last_error
         case LoopName.RECORDS:

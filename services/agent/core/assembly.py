@@ -81,7 +81,7 @@ async def open_core(
     policy = add(PolicySubsystem(config, kernel, node, store.count))
     record_events(events.log, pods, policy, drift.reporter)
     before_restore(pods)
-    conntrack = add(ConntrackSubsystem(config, kernel))
+    conntrack = add(ConntrackSubsystem(config, kernel, lambda: {pod.id: pod.full_name for pod in pods}))
     inherited = await kernel.readers.run(read_ipcache, kernel.objects)
     ipcache = add(IpcacheSubsystem(config, kernel, node, policy, conntrack.gc, inherited))
     host = add(await HostSubsystem.open(kernel, node, ipcache))

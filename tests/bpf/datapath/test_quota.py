@@ -2,12 +2,14 @@
 
 from collections.abc import Iterator
 from contextlib import ExitStack
+from functools import partial
 
 import pytest
 
 from cilia.abi import maps
 from cilia.abi.enums import DropReason, Hook
 from cilia.abi.offsets import FlowAccountOffset
+from cilia.contracts.agent import LoopStatus
 from cilia.kernel.datapath.array_memory import ArrayMemory
 from cilia.kernel.datapath.clock import CoarseClock
 from laboratory.datapath.packets import tcp, udp
@@ -29,6 +31,7 @@ from laboratory.datapath.rig import (
     populate,
 )
 from services.agent.core.conntrack.gc import ConntrackGc
+from services.agent.core.conntrack.pressure import QuotaPressure
 from services.agent.core.conntrack.quota import FlowQuota
 from services.agent.core.conntrack.settings import TimeoutConfig
 
@@ -253,3 +256,54 @@ async def test_agent_is_notified_when_endpoint_nears_conntrack_quota(agent: Agen
     assert not agent.quota.take_pressure()
     open_flows(agent.here, A, B, FAIR // 2, first=5000)
     assert [agent.quota.take_pressure() for _ in range(2)] == [True, False]
+
+
+def send(here, sender, port, flags):
+    ends = ("lxc1", A, B, port, 80) if sender == "client" else ("lxc2", B, A, 80, port)
+    passed = here.run("from_pod", tcp(*ends[1:], flags), ends[0]).retval == TC_ACT_REDIRECT
+    if port % 64 == 0:
+        here.events()
+    return passed
+
+
+@pytest.mark.parametrize("is_agent_down", [False, True])
+async def test_syn_flood_replaces_only_half_open_flows(agent, is_agent_down):
+    here, established = agent.here, range(1000, 1040)
+    await agent.gc.sweep()
+    for port in established:
+        assert all(send(here, sender, port, flags) for sender, flags, _, _ in HANDSHAKE)
+    for port in range(50_000, 50_020):
+        here.run("from_pod", tcp(B, A, port, 81), "lxc2")
+    if is_agent_down:
+        agent.leave()
+    assert all(send(here, "client", port, "S") for port in range(2000, 2000 + 2 * ENTRIES))
+    ports = {port for key, _ in here.flows.items() for port in key.port}
+    assert ports >= {*established}
+    if not is_agent_down:
+        assert ports >= {*range(50_000, 50_020)}, "another quota's half-open flows stay"
+        assert agent.held(A) == len(here.flows.items()) - 20 <= FAIR
+
+
+async def test_quota_that_is_full_of_established_connections_admits_no_more(agent):
+    await agent.gc.sweep()
+    passed = [all(send(agent.here, *each[:1], port, each[1]) for each in HANDSHAKE) for port in range(1000, 1300)]
+    assert passed == sorted(passed, reverse=True)
+    assert abs(sum(passed) - FAIR) <= 1
+
+
+async def test_pod_is_reported_although_the_sweep_has_freed_its_quota(agent):
+    now, dropped = 0, partial(agent.here.counted, DropReason.CT_QUOTA, Hook.FROM_POD)
+    pressure = QuotaPressure(lambda: {A.id: "shop/web"}, dropped, lambda: now)
+    await agent.gc.sweep()
+    passed = open_flows(agent.here, A, B, ENTRIES)
+    agent.gc.purge(0xFFFF_0A01_000A)
+    await agent.gc.sweep()
+    pressure.record_sweep(agent.quota.pressed)
+    assert (agent.quota.crowded, pressure.status(0)) == (
+        set(),
+        LoopStatus("flow quota", 0, 1, ENTRIES - passed, "shop/web"),
+    )
+    now = 60
+    await agent.gc.sweep()
+    pressure.record_sweep(agent.quota.pressed)
+    assert pressure.status(0) == LoopStatus("flow quota", 0, 0, 0, "")

@@ -41,7 +41,7 @@ def test_exactly_one_node_answers_arp_for_service_ip_across_failovers(site: Site
     with ExitStack() as faults:
         site.cluster.freeze("nats")
         faults.callback(site.cluster.thaw, "nats")
-        faults.enter_context(segment.frozen(first))
+        faults.enter_context(segment.unplugged(first))
         is_held_by(second)
     is_held_by(first)
 
@@ -61,5 +61,28 @@ def test_l2_announcement_tracks_backend_link_state_and_service_deletion(site: Si
     time.sleep(REPEAT_SECONDS)  # so that the router depends on answers
     segment.forget()
     assert [outcome(site.world, Target(address, PORT)) for address in (ipv4, ipv6)] == [site.web[2].name] * 2
+    site.services.delete_all()
+    block_until(lambda: not segment.arping(ipv4))
+
+
+def test_address_and_its_connections_stay_on_node_while_its_agent_is_away(site):
+    segment, ipv4, ipv6 = Segment(site), "203.0.113.7", "2001:db8:80::7"
+    segment.announce(annotations={"lbipam.cilium.io/ips": f"{ipv4},{ipv6}"})
+    holder = segment.ranking(ipv4)[0]
+    block_until(lambda: segment.arping(ipv4) == [holder])
+    time.sleep(REPEAT_SECONDS)
+
+    def stays_for(seconds):
+        deadline = time.monotonic() + seconds
+        while time.monotonic() < deadline:
+            segment.forget()
+            assert all(ask(site.world, Target(address, PORT)) for address in (ipv4, ipv6))
+            assert (segment.believed(ipv4), segment.believed(ipv6), segment.arping(ipv4)) == (holder, holder, [holder])
+
+    with segment.killed(holder):
+        stays_for(10)
+    stays_for(3)
+    with segment.frozen(holder):
+        stays_for(3)
     site.services.delete_all()
     block_until(lambda: not segment.arping(ipv4))

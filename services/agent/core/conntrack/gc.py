@@ -32,7 +32,7 @@ from services.agent.base.address import IPV4_MAPPED, pack_ip, unpack_ip
 from services.agent.core.conntrack.external import ExternalFlows
 from services.agent.core.conntrack.loads import BackendLoads, backend_of
 from services.agent.core.conntrack.pairs import SERVICE_ENTRY, PairedEntries
-from services.agent.core.conntrack.quota import FlowQuota, SweepTally, endpoint_of, quota_index
+from services.agent.core.conntrack.quota import FlowQuota, SweepTally, quota_index
 from services.agent.core.conntrack.settings import TimeoutConfig
 
 log = logging.getLogger(__name__)
@@ -309,10 +309,7 @@ class ConntrackGc:
             self._gone |= gone
             raise
         self.peers = sweep.peers
-        before = self._quota.crowded
         self._quota.end_sweep(sweep.tally, self._clock_ticks())
-        for endpoint in sorted({endpoint_of(share) for share in self._quota.crowded - before}):
-            log.warning("endpoint %d reached its conntrack quota: its new flows are dropped until others end", endpoint)
         await self.external.sweep(self.timeouts)
         await self.loads.recount(sweep.loads)
         await self.swept.emit(sweep.world, started)

@@ -139,6 +139,8 @@ class FlowQuota:
         self.set_sweep_interval(sweep_seconds)
         self.crowded: frozenset[int] = frozenset()
         """Quotas that were exhausted, or nearly so, when the latest sweep ended."""
+        self.pressed: frozenset[int] = frozenset()
+        """The same before the sweep had removed anything. Under a flood, it removes most flows."""
         self._allowances: dict[int, TrimLimits] = {}
 
     def close(self) -> None:
@@ -179,7 +181,9 @@ class FlowQuota:
             )
             self._store(FlowAccountOffset.REMOVED, (created - found + removed) % COUNTER_MODULUS, family)
         self._store(FlowAccountOffset.LAST_SWEPT, now_ticks)
-        self._update_limits({share: self.flow_count(share) for share in tally.found})
+        held = {share: self.flow_count(share) for share in tally.found}
+        self.pressed, _ = self._find_limits({share: flows + tally.removed[share] for share, flows in held.items()})
+        self.crowded, self._allowances = self._find_limits(held)
 
     def take_pressure(self) -> bool:
         """Return True if an endpoint has come near its quota since the last call."""
@@ -193,8 +197,8 @@ class FlowQuota:
         created = self._shares.load_u32(share, FlowShareOffset.CREATED)
         return (created - self._shares.load_u32(share, FlowShareOffset.REMOVED)) % COUNTER_MODULUS
 
-    def _update_limits(self, held: Mapping[int, int]) -> None:
-        """Find the nearly exhausted quotas, and set limits for those above their fair share.
+    def _find_limits(self, held: Mapping[int, int]) -> tuple[frozenset[int], dict[int, TrimLimits]]:
+        """Return the nearly exhausted quotas, and limits for those above their fair share.
 
         A quota can exceed its fair share if it filled while quotas were not enforced, or while
         other endpoints used less. Established flows are evicted one sweep later than the rest, if
@@ -210,7 +214,7 @@ class FlowQuota:
                     crowded.add(share)
                 if flows > fair:
                     allowances[share] = TrimLimits(fair, answered if share in self._allowances else capacity)
-        self.crowded, self._allowances = frozenset(crowded), allowances
+        return frozenset(crowded), allowances
 
     def _load(self, member: FlowAccountOffset, family: int = 0) -> int:
         return self._account.load_u32(0, member + WORD_BYTES * family)

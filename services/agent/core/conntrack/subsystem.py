@@ -1,29 +1,39 @@
 """Conntrack subsystem: runs garbage collection and reports its statistics."""
 
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable, Mapping
+from functools import partial
 
 from cilia.abi import maps
+from cilia.abi.enums import DropReason
 from cilia.bus.rpc.settings import LiveGroup
-from cilia.contracts.agent import LoopName, LoopStatus
+from cilia.contracts.agent import LoopStatus
 from cilia.kernel.datapath.clock import CoarseClock
 from cilia.runtime.diagnostics.metrics import Metrics
 from cilia.runtime.process.lifecycle import Loop
 from services.agent.base.config import Config
 from services.agent.base.datapath.kernel import Kernel
+from services.agent.base.metrics.packets import PacketCounters
 from services.agent.base.subsystem import MapEntryCounters, Subsystem
 from services.agent.core.conntrack.gc import ConntrackGc
-from services.agent.core.conntrack.quota import FlowQuota, endpoint_of
+from services.agent.core.conntrack.pressure import QuotaPressure
+from services.agent.core.conntrack.quota import FlowQuota
 from services.agent.core.conntrack.settings import TimeoutConfig
 
 
 class ConntrackSubsystem(Subsystem):
     """Maintains the conntrack tables cilia_ct4 and cilia_ct6."""
 
-    def __init__(self, config: Config, kernel: Kernel) -> None:
+    def __init__(self, config: Config, kernel: Kernel, list_pods: Callable[[], Mapping[int, str]]) -> None:
         self.clock = CoarseClock(kernel.objects.program("read_clock"))
         sweep_seconds = config.conntrack_sweep_seconds
         self.quota = self.own(FlowQuota(kernel.objects, share=config.maps.flow_share, sweep_seconds=sweep_seconds))
         self.gc = self.own(ConntrackGc(kernel.objects, self.quota, config.timeouts, sweep_seconds, self.clock.now))
+        packets = self.own(PacketCounters(kernel.objects))
+        self._pressure = QuotaPressure(list_pods, partial(packets.count, DropReason.CT_QUOTA))
+        self.gc.swept.subscribe(self._on_sweep)
+
+    async def _on_sweep(self, *_: object) -> None:
+        self._pressure.record_sweep(self.quota.pressed)
 
     def loops(self) -> dict[str, Loop]:
         """Return the garbage collection loop."""
@@ -54,10 +64,7 @@ class ConntrackSubsystem(Subsystem):
 
     def statuses(self) -> Iterable[LoopStatus]:
         """Report the endpoints that are at their conntrack quota."""
-        endpoints = sorted(set(map(endpoint_of, self.quota.crowded)))
-        yield LoopStatus(
-            LoopName.FLOW_QUOTA, self.gc.flows, len(endpoints), 0, ", ".join(f"endpoint {each}" for each in endpoints)
-        )
+        yield self._pressure.status(self.gc.flows)
 
     def map_entries(self) -> MapEntryCounters:
         """Return the number of entries per map at the latest sweep."""

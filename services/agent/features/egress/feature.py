@@ -15,11 +15,11 @@ def open_egress(core: Core, group: Group, bgp: BgpExchange) -> None:
         with suppress(OSError):  # it would be outdated when the feature returns
             policies_file(config.state_directory).unlink()
         return
-    from services.agent.features.egress.address.speaker import KernelClaims
     from services.agent.features.egress.address.subsystem import FloatingAddresses
     from services.agent.features.egress.gateway.subsystem import EgressGateway
     from services.agent.features.egress.policies import EgressPolicies
     from services.agent.features.egress.source.subsystem import EgressSource
+    from services.agent.features.l2.claims import KernelClaims
 
     policies = group.add(EgressPolicies(core.bus, config.node, config.state_directory))
     source = group.add(EgressSource(config, kernel, core.node, core.endpoints, policies))

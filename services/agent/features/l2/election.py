@@ -10,7 +10,7 @@ from collections.abc import Container, Iterable, Set
 from itertools import islice, takewhile
 from typing import Final, NamedTuple
 
-from services.agent.features.l2.adverts import MAX_LIFE_SECONDS, Advert, AnnouncedAddresses, PeerClaims
+from services.agent.features.l2.adverts import Advert, AnnouncedAddresses, PeerClaims
 from services.agent.features.l2.rank import Candidate, ConnectionState
 
 HEARTBEAT_SECONDS: Final = 0.3
@@ -18,11 +18,6 @@ ADVERT_TTL_SECONDS: Final = 4 * HEARTBEAT_SECONDS
 LISTEN_SECONDS: Final = 2.5 * HEARTBEAT_SECONDS
 """Time for which a node that has just joined the link listens before it claims addresses."""
 REPEAT_SECONDS: Final = 1.0
-SHUTDOWN_PAGES: Final = 0x8000
-"""First page number of the advertisements that a stopping agent sends.
-
-They have their own numbers so that the next agent's incomplete pages do not replace them.
-"""
 MAX_ANNOUNCED: Final = 128
 """Maximum number of addresses announced in one step."""
 
@@ -44,9 +39,17 @@ class Election:
         wanted: Addresses that the candidate may claim. Call :meth:`mark_changed` after changing
             them.
         sticky: Addresses that it leaves to a healthy holder, because a move would end connections.
+        inherited: Addresses that the kernel has held since the previous agent stopped.
     """
 
-    def __init__(self, own: Candidate, wanted: Set[bytes], now: float, sticky: Container[bytes] = ()) -> None:
+    def __init__(
+        self,
+        own: Candidate,
+        wanted: Set[bytes],
+        now: float,
+        sticky: Container[bytes] = (),
+        inherited: Iterable[bytes] = (),
+    ) -> None:
         self._own, self._wanted, self._sticky = own, wanted, sticky
         self._holdings, self._claims = AnnouncedAddresses(), PeerClaims()
         self.held = self._holdings.page_of.keys()
@@ -56,10 +59,17 @@ class Election:
         self._claim_at: dict[bytes, float] = {}
         self._unannounced: dict[bytes, None] = {}
         self._repeat_at: dict[bytes, float] = {}
+        for address in filter(wanted.__contains__, inherited):
+            self._holdings.add(address)
+        self.announce(self.held)
 
     def is_claimed(self, address: bytes) -> bool:
         """Return True if this candidate or a rival holds an address."""
         return address in self.held or any(self._claims.rivals(address))
+
+    def wants_any(self, addresses: Iterable[bytes]) -> bool:
+        """Return True if this candidate may claim one of the addresses."""
+        return not self._wanted.isdisjoint(addresses)
 
     def mark_changed(self, addresses: Iterable[bytes]) -> None:
         """Mark addresses for re-evaluation in the next step."""
@@ -87,11 +97,13 @@ class Election:
 
     def step(self, now: float) -> Step:
         """Release and claim addresses, and return the frames that are due."""
-        doubted, self._doubted = self._doubted | self._claims.expire(now), set()
+        expired = self._claims.expire(now)
+        self.announce(expired)  # neighbours may use the rival that fell silent
+        doubted, self._doubted = self._doubted | expired, set()
         lost = [address for address in doubted if not self._update_claim(address, now) and address in self.held]
         # Send the old pages once more: after a partition, the winner may not know that it had a
         # rival.
-        adverts = self._adverts({self._holdings.page_of[address] for address in lost}, ADVERT_TTL_SECONDS)
+        adverts = self._adverts({self._holdings.page_of[address] for address in lost})
         gained = [address for address, at in self._claim_at.items() if at <= now]
         for address in gained:
             del self._claim_at[address]
@@ -100,7 +112,7 @@ class Election:
             self._beat_at = now + HEARTBEAT_SECONDS
             pages.update(self._holdings.pages)
         self.announce(gained)
-        return Step(adverts + self._adverts(pages, ADVERT_TTL_SECONDS), self._take_announcements(now), gained, lost)
+        return Step(adverts + self._adverts(pages), self._take_announcements(now), gained, lost)
 
     def next_step_time(self) -> float:
         """Return when the next step is due, unless an advertisement arrives earlier."""
@@ -108,11 +120,6 @@ class Election:
             return 0.0
         repeat = islice(self._repeat_at.values(), 1)
         return min(self._beat_at, self._claims.next_expiry(), *self._claim_at.values(), *repeat)
-
-    def shutdown_adverts(self) -> list[Advert]:
-        """Return a stopping agent's last advertisements, which live long enough for a restart."""
-        adverts = self._adverts(self._holdings.pages, MAX_LIFE_SECONDS)
-        return [each._replace(page=SHUTDOWN_PAGES + each.page) for each in adverts]
 
     def _update_claim(self, address: bytes, now: float) -> bool:
         """Schedule or cancel the claim of an address. Return True if this node should hold it."""
@@ -131,8 +138,10 @@ class Election:
     def _claim_delay_seconds(self, address: bytes) -> float:
         return self._own.claim_delay_seconds(address)
 
-    def _adverts(self, pages: Iterable[int], life_seconds: float) -> list[Advert]:
-        return [Advert(self._own, page, life_seconds, b"".join(self._holdings.pages.get(page, ()))) for page in pages]
+    def _adverts(self, pages: Iterable[int]) -> list[Advert]:
+        return [
+            Advert(self._own, page, ADVERT_TTL_SECONDS, b"".join(self._holdings.pages.get(page, ()))) for page in pages
+        ]
 
     def _take_announcements(self, now: float) -> list[bytes]:
         first = list(islice(self._unannounced, MAX_ANNOUNCED))

@@ -6,7 +6,9 @@ import asyncio
 from collections import defaultdict
 from collections.abc import Iterable, Sequence
 from functools import partial
+from typing import Final
 
+from cilia.abi import maps
 from cilia.contracts.announcements import Announcements, L2Rule
 from cilia.runtime.diagnostics.metrics import Metrics
 from cilia.runtime.process.lifecycle import Loop
@@ -16,15 +18,19 @@ from services.agent.base.datapath.loader.uplinks import Segment
 from services.agent.base.subsystem import Group, Subsystem
 from services.agent.core.assembly import Core
 from services.agent.core.balancer.change_check import ChangeCheck
-from services.agent.core.balancer.directory import ServiceDirectory, ServiceView
+from services.agent.core.balancer.directory import ServiceView
+from services.agent.core.balancer.subsystem import BalancerSubsystem
 from services.agent.core.events.log import EventLog
 from services.agent.features.announced_addresses import AddressReport, AnnouncementsSubsystem
 from services.agent.features.l2.candidacy import EligibleAddresses, LinkState, applies_to, report_address
+from services.agent.features.l2.claims import KernelClaims
 from services.agent.features.l2.election import Election
 from services.agent.features.l2.rank import Candidate, ConnectionState, ConnectionTracker, candidate_id
-from services.agent.features.l2.sockets import LinkSockets
-from services.agent.features.l2.speaker import Notify, Speaker
+from services.agent.features.l2.speaker import Role
 from services.agent.features.l2.uplinks import UplinkSpeakers
+
+ABSENCE_SECONDS: Final = 300.0
+"""How long an address stays on a node without an agent. Such a node misses changes of backends."""
 
 
 class AnnouncerSubsystem(Subsystem):
@@ -35,18 +41,23 @@ class AnnouncerSubsystem(Subsystem):
         cluster: str,
         kernel: Kernel,
         announced: AnnouncementsSubsystem,
-        directory: ServiceDirectory,
+        balancer: BalancerSubsystem,
         log: EventLog,
     ) -> None:
         self._cluster, self._kernel, self._bus, self._events = cluster, kernel, announced.bus, log
-        self._directory, self._contact = directory, ConnectionTracker()
+        self._balancer, self._directory, self._contact = balancer, balancer.directory, ConnectionTracker()
+        claims = self.own(kernel.objects.map(maps.L2_CLAIMS))
+        self._claims = KernelClaims(lambda: claims)
+        self._has_rules, self._is_synced = asyncio.Event(), False
         self._rules: tuple[L2Rule, ...] = ()
         self._is_leaving = False
         self._applied: dict[int, tuple[Segment, tuple[L2Rule, ...], bool]] = {}
         """Each current uplink -> its subnets, its rules, and whether it is a main uplink."""
         self._candidacies = defaultdict[int, EligibleAddresses](partial(EligibleAddresses, log.node))
-        self._uplinks = UplinkSpeakers(kernel, log, subject="Service IPs", make_speaker=self._make_speaker)
-        directory.service_changed.subscribe(self._on_service_change)
+        self._uplinks = UplinkSpeakers(
+            kernel, log, subject="Service IPs", claims=self._claims, find_role=self._find_role
+        )
+        self._directory.service_changed.subscribe(self._on_service_change)
         announced.changed.subscribe(self._follow_rules)
         announced.checking_change.subscribe(self._check_change)
         announced.checked.subscribe(self._report_addresses)
@@ -55,7 +66,15 @@ class AnnouncerSubsystem(Subsystem):
 
     def loops(self) -> dict[str, Loop]:
         """Return the loop that runs the speakers of all uplinks."""
-        return {"announcements": self._uplinks.run}
+        return {"announcements": self._run}
+
+    async def _run(self) -> None:
+        """Leave the previous agent's claims in the kernel until the node knows its own."""
+        await self._has_rules.wait()
+        await self._balancer.wait_tables()
+        self._is_synced = True
+        self._prune_claims()
+        await self._uplinks.run()
 
     def errors(self) -> Iterable[str]:
         """Return an error for each uplink on which announcing fails."""
@@ -91,6 +110,7 @@ class AnnouncerSubsystem(Subsystem):
     def _follow_rules(self, row: Announcements) -> None:
         """Apply the node's new L2 announcement rules."""
         self._rules, self._is_leaving = row.l2, row.is_leaving
+        self._has_rules.set()
         self._apply_rules()
 
     def _apply_rules(self) -> None:
@@ -129,12 +149,22 @@ class AnnouncerSubsystem(Subsystem):
                 self._choose_uplinks()
 
     def _choose_uplinks(self) -> None:
+        before = self._uplinks.attended
         self._uplinks.attend(uplink for uplink in self._applied if self._candidacies[uplink].addresses)
+        if self._is_synced and before != self._uplinks.attended:
+            self._prune_claims()
 
-    def _make_speaker(self, uplink: int, sockets: LinkSockets, notify: Notify) -> Speaker:
-        own, wanted = Candidate(candidate_id(self._cluster, self._events.node, sockets.name)), self._candidacies[uplink]
-        elect = partial(Election, own, wanted.addresses, sticky=wanted.sticky)
-        return Speaker(sockets, own, elect, self._connection_state, notify)
+    def _prune_claims(self) -> None:
+        """Remove the claims on the uplinks that have no speaker to do so."""
+        self._claims.retain(lambda _, uplink: uplink in self._uplinks.attended)
+
+    def _find_role(self, uplink: int, name: str) -> Role:
+        own, wanted = Candidate(candidate_id(self._cluster, self._events.node, name)), self._candidacies[uplink]
+
+        def elect(now: float, inherited: Iterable[bytes]) -> Election:
+            return Election(own, wanted.addresses, now, wanted.sticky, inherited)
+
+        return Role(own, elect, self._connection_state, ABSENCE_SECONDS)
 
     def _connection_state(self) -> ConnectionState:
         now = asyncio.get_running_loop().time()
@@ -143,4 +173,4 @@ class AnnouncerSubsystem(Subsystem):
 
 def open_l2(core: Core, group: Group, announced: AnnouncementsSubsystem) -> None:
     """Open the feature."""
-    group.add(AnnouncerSubsystem(core.config.cluster, core.kernel, announced, core.balancer.directory, core.events.log))
+    group.add(AnnouncerSubsystem(core.config.cluster, core.kernel, announced, core.balancer, core.events.log))

@@ -14,9 +14,10 @@ from services.agent.base.datapath.netlink.notifications import Subject
 from services.agent.base.datapath.netlink.queries import read_carrier
 from services.agent.base.keyed_loops import KeyedLoops
 from services.agent.core.events.log import EventLog
+from services.agent.features.l2.claims import KernelClaims
 from services.agent.features.l2.neighbours import solicited_group
 from services.agent.features.l2.sockets import LinkSockets
-from services.agent.features.l2.speaker import Notify, Speaker
+from services.agent.features.l2.speaker import Role, Speaker
 
 T = TypeVar("T")
 
@@ -32,7 +33,7 @@ class UplinkSpeakers:
 
     Args:
         subject: Names the addresses in error messages.
-        make_speaker: Creates the speaker of an uplink.
+        find_role: Returns the node's role on an uplink, given the uplink's index and name.
     """
 
     def __init__(
@@ -41,12 +42,14 @@ class UplinkSpeakers:
         log: EventLog,
         *,
         subject: str,
-        make_speaker: Callable[[int, LinkSockets, Notify], Speaker],
+        claims: KernelClaims,
+        find_role: Callable[[int, str], Role],
     ) -> None:
         self.speakers: dict[int, Speaker] = {}
         self.errors: dict[int, str] = {}
         self.attended: tuple[int, ...] = ()
-        self._kernel, self._events, self._subject, self._make_speaker = kernel, log, subject, make_speaker
+        self._kernel, self._events, self._subject = kernel, log, subject
+        self._claims, self._find_role = claims, find_role
         self._loops = KeyedLoops(self._run_speaker)
 
     async def run(self) -> None:
@@ -68,7 +71,9 @@ class UplinkSpeakers:
     async def _run_speaker(self, uplink: int) -> None:
         sockets, changed = await self._retry(uplink, partial(self._kernel.links.run, LinkSockets, uplink)), Wakeup()
         notify = partial(self._record_address_events, sockets.name, changed)
-        speaker = self.speakers[uplink] = self._make_speaker(uplink, sockets, notify)
+        speaker = self.speakers[uplink] = Speaker(
+            uplink, sockets, self._find_role(uplink, sockets.name), self._claims, notify
+        )
         try:
             with self._kernel.monitor(Subject.LINKS) as notifications:
                 async with asyncio.TaskGroup() as group:

@@ -2,6 +2,7 @@
 
 from collections import defaultdict
 from collections.abc import Iterator, Set
+from functools import partial
 
 from cilia.contracts.egress import EgressPolicy, GatewayGroup
 from cilia.runtime.process.lifecycle import Loop
@@ -11,11 +12,18 @@ from services.agent.base.subsystem import Subsystem
 from services.agent.core.events.log import EventLog
 from services.agent.features.bgp.desired import EgressRoute
 from services.agent.features.bgp.exchange import BgpExchange
-from services.agent.features.egress.address.election import Rank, Ranks, node_id
-from services.agent.features.egress.address.speaker import GatewaySpeaker, KernelClaims
+from services.agent.features.egress.address.election import (
+    DRAINING,
+    GatewayElection,
+    Rank,
+    Ranks,
+    gateway_candidate,
+    node_id,
+)
 from services.agent.features.egress.policies import EgressPolicies, EgressReport
-from services.agent.features.l2.sockets import LinkSockets
-from services.agent.features.l2.speaker import Notify
+from services.agent.features.l2.claims import KernelClaims
+from services.agent.features.l2.rank import ConnectionState
+from services.agent.features.l2.speaker import Role
 from services.agent.features.l2.uplinks import UplinkSpeakers
 
 
@@ -37,7 +45,9 @@ class FloatingAddresses(Subsystem):
         self._ready: Set[int] | None = None
         self._wanted = defaultdict[int, dict[bytes, Ranks]](dict)
         """The L2 addresses of each uplink. Speakers share the inner dictionaries."""
-        self._uplinks = UplinkSpeakers(kernel, log, subject="egress addresses", make_speaker=self._make_speaker)
+        self._uplinks = UplinkSpeakers(
+            kernel, log, subject="egress addresses", claims=claims, find_role=self._find_role
+        )
         policies.changed.subscribe(self._update)
         policies.reporting.subscribe(self._report)
         kernel.host.updated.subscribe(self._update)
@@ -95,8 +105,14 @@ class FloatingAddresses(Subsystem):
         own = ranks[self._id]
         return EgressRoute(address, policy.labels, sorted(ranks.values()).index(own), own.is_draining)
 
-    def _make_speaker(self, uplink: int, sockets: LinkSockets, notify: Notify) -> GatewaySpeaker:
-        return GatewaySpeaker(uplink, sockets, notify, node=self._id, wanted=self._wanted[uplink], claims=self._claims)
+    def _find_role(self, uplink: int, _name: str) -> Role:
+        own, wanted = gateway_candidate(self._id, uplink), self._wanted[uplink]
+
+        def standing() -> ConnectionState:
+            ranks = next(iter(wanted.values()), None)  # a drain applies to all groups
+            return DRAINING if ranks and ranks[self._id].is_draining else ConnectionState.CONNECTED
+
+        return Role(own, partial(GatewayElection, own, wanted), standing)
 
     def _report(self, report: EgressReport) -> None:
         speakers = self._uplinks.speakers.values()

@@ -6,9 +6,15 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from services.agent.features.l2.adverts import MAX_LIFE_SECONDS
 from services.agent.features.l2.election import HEARTBEAT_SECONDS, MAX_ANNOUNCED, Election
-from services.agent.features.l2.rank import DOUBT_SECONDS, HASH_GROUPS, Candidate, ConnectionState, ConnectionTracker
+from services.agent.features.l2.rank import (
+    DOUBT_SECONDS,
+    HASH_GROUPS,
+    Candidate,
+    ConnectionState,
+    ConnectionTracker,
+    candidate_id,
+)
 from tests.unit.agent.features.l2.link import STEP_SECONDS, Link, addresses
 
 ALL = addresses(HASH_GROUPS)
@@ -63,24 +69,14 @@ def test_two_lost_heartbeats_cause_no_l2_announcement_failover(link: Link) -> No
     assert not link.gains
 
 
-def test_agent_restart_with_incomplete_sync_causes_no_l2_announcement_failover(link: Link) -> None:
-    link.under_way += link.nodes.pop("a").shutdown_adverts()
-    link.run(2)
-    assert not link.gains
-    link.wanted["a"] = set(ALL[:16])
-    link.start("a")
-    link.run(2)
-    assert set(link.gains) == {"a"}
-    for address in ALL[16:]:
-        link.toggle("a", address)
-    link.run(5)
-    assert set(link.gains) == {"a"}
-
-
-def test_l2_announcements_fail_over_if_stopped_agent_does_not_return(link: Link) -> None:
-    link.under_way += link.nodes.pop("a").shutdown_adverts()
-    link.run(MAX_LIFE_SECONDS + 0.5)
-    assert len(link.holders()) == len(ALL)
+def test_restarted_agent_holds_the_inherited_addresses_that_it_still_wants_at_once(link: Link) -> None:
+    before = link.holders()
+    own = [address for address, name in before.items() if name == "a"]
+    link.wanted["a"].remove(own[0])
+    link.nodes["a"] = Election(Candidate(candidate_id("a")), link.wanted["a"], link.now, inherited=own)
+    assert link.nodes["a"].held == {*own[1:]}
+    link.run(3)
+    assert {address for address, name in link.holders().items() if name != before[address]} == {own[0]}
 
 
 def test_ineligible_node_hands_over_l2_announcement_without_timeout(link: Link) -> None:

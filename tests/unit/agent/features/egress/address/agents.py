@@ -5,9 +5,9 @@ from unittest.mock import MagicMock
 
 from cilia.contracts.egress import EgressPolicy, GatewayGroup, GatewayNode
 from cilia.runtime.concurrency.notify import Signal
-from services.agent.features.egress.address.speaker import KernelClaims
 from services.agent.features.egress.address.subsystem import FloatingAddresses
 from services.agent.features.egress.policies import EgressReport
+from services.agent.features.l2.claims import KernelClaims
 
 GROUP = 7
 

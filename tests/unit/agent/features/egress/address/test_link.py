@@ -8,7 +8,7 @@ from unittest.mock import MagicMock
 
 import pytest
 
-from cilia.abi.structs import EgressClaim, HostAddressKey
+from cilia.abi.structs import HostAddressKey, L2Claim
 from cilia.cli.localcluster.layout import netns_path
 from cilia.cli.localcluster.namespaces import create_namespace, delete_namespace, ip
 from cilia.kernel.datapath.objects import OBJECTS_DIR, LoadOptions, load
@@ -19,9 +19,9 @@ from services.agent.base.datapath.loader.egress_hooks import EGRESS_UPLINK
 from services.agent.base.datapath.loader.uplinks import Segment
 from services.agent.base.datapath.netlink.notifications import Monitor
 from services.agent.base.datapath.netlink.queries import ifindex
-from services.agent.features.egress.address.election import QUERY_MAGIC
 from services.agent.features.egress.gateway.maps import CLAIMS
 from services.agent.features.l2.adverts import MAGIC, Advert
+from services.agent.features.l2.claims import QUERY_MAGIC
 from services.agent.features.l2.election import ADVERT_TTL_SECONDS
 from services.agent.features.l2.neighbours import ETHERNET, reply_to_arp, reply_to_solicitation
 from services.agent.features.l2.rank import Candidate
@@ -58,7 +58,7 @@ def gateways(loaded):
 @pytest.fixture
 def holder(gateways):
     first, _ = gateways
-    first.claims.update_many((HostAddressKey(each), EgressClaim(LOOPBACK, MAC)) for each in HELD)
+    first.claims.update_many((HostAddressKey(each), L2Claim(LOOPBACK, MAC)) for each in HELD)
     return first
 
 
@@ -120,7 +120,7 @@ def test_kernel_answers_neighbours_exactly_as_the_agent_does(holder):
     others = (solicitation({}, **each) for each in ({"tgt": "2001:db8::1"}, {"tgt": f"::ffff:{IPV4}"}, {"type": 136}))
     for frame in (solicitation({}), solicitation({"dst": IPV6}), solicitation({"hlim": 254}), *others):
         assert response_to(holder, frame) == reply_to_solicitation(frame, HELD, MAC)
-    holder.claims.update(HostAddressKey(HELD[0]), EgressClaim(LOOPBACK + 1, MAC))
+    holder.claims.update(HostAddressKey(HELD[0]), L2Claim(LOOPBACK + 1, MAC))
     assert not response_to(holder, request())
 
 
