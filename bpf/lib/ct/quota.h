@@ -156,14 +156,14 @@ __noinline __u64 oldest_half_open(__u32 family, __u32 line, const struct ct_entr
 __noinline bool evict_half_open(__u32 family, const struct ct_entry *fresh)
 {
 	struct flow_account *account = flow_account();
-	__u32 first = bpf_get_prandom_u32(), found = 0, born;
+	__u32 found = 0, born;
 	const struct ct_entry *entry;
 	struct flow_share *share;
 	__u64 oldest = 0;
 
 #pragma nounroll
 	for (__u32 i = 0; i < MAX_HALF_OPEN_SETS && (i < MIN_HALF_OPEN_SETS || !oldest); i++) {
-		__u32 line = 1 + (first + i) % header_of(family)->sets;
+		__u32 line = 1 + bpf_get_prandom_u32() % header_of(family)->sets;
 		__u64 age = oldest_half_open(family, line, fresh);
 
 		if (age > oldest) {
