@@ -5,7 +5,7 @@ most of a limit, but leaves room for the others, and nothing that it has is ever
 """
 
 from collections import Counter
-from collections.abc import Iterable
+from collections.abc import Collection, Iterable
 from typing import Final
 
 _FACTOR: Final = 8
@@ -32,9 +32,10 @@ class Shares:
         return True
 
 
-def is_nearly_reached(limit: int, used: int) -> bool:
-    """Return False if any namespace may have all ``used`` items, so that none need be counted."""
-    return used > _FACTOR * (limit - used)
+def has_room(limit: int, stored: Collection[str], created: Collection[str]) -> bool:
+    """Return True if objects with some keys may be created. Far below the limit, it counts none."""
+    count = len(stored) + len(created)
+    return not created or count <= _FACTOR * (limit - count) or all(map(Shares(limit, stored).take, created))
 
 
 def _namespace_of(key: str) -> str:

@@ -30,13 +30,32 @@ groups:
         annotations:
           summary: "{{ $labels.component }} keeps failing in cilia-control-plane at {{ $labels.instance }}."
           description: The other components keep running. The process's log shows the reason.
+      - alert: CiliaProcessRestarting
+        expr: changes(cilium_process_start_time_seconds[15m]) > 2
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.job }} at {{ $labels.instance }} has restarted {{ $value }} times in 15 minutes."
+          description: Read the end of its previous log, and check whether it has run out of memory.
+      - alert: CiliaEtcdMemberDown
+        expr: max(cilia_etcd_members_down) > 0
+        for: 2m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $value }} members of etcd are down or outside the quorum."
+          description: Another failure may stop all changes. Run 'cilia status' to see the members.
+      - alert: CiliaEtcdRebuilt
+        expr: max(max_over_time(cilia_recovering[15m])) > 0
+        labels: {severity: warning}
+        annotations:
+          summary: "etcd was rebuilt or restored within the last 15 minutes."
+          description: Nodes get no updates until the recovery ends. Run 'cilia status' to see what it waits for.
       - alert: CiliaNodesSilent
         expr: max(cilia_nodes_stale) > 0
         for: 2m
         labels: {severity: warning}
         annotations:
           summary: "The agents of {{ $value }} nodes have stopped sending heartbeats."
-          description: Their pods keep their connectivity until ipam removes the nodes, by default after two hours. Run 'cilia node list' to find them.
+          description: Their pods keep their connectivity, but get no policy changes. Run 'cilia node list' to find them.
       - alert: CiliaFindings
         expr: max(cilia_findings) > 0
         for: 5m
@@ -109,6 +128,12 @@ groups:
           description: Open the trace of an exemplar of cilia_policy_propagation_seconds to find the slow step. A node whose clock is ahead also appears slow.
   - name: cilia-nodes
     rules:
+      - alert: CiliaAgentLoopFailed
+        expr: time() - cilia_loop_failure_timestamp_seconds < 600
+        labels: {severity: warning}
+        annotations:
+          summary: "The agent on {{ $labels.instance }} has restarted {{ $labels.part }}, because the loop {{ $labels.loop }} failed."
+          description: The data plane keeps its state. Run 'cilia status' for the error, and report it with the traceback in the agent's log.
       - alert: CiliaPolicyRefused
         expr: cilia_policy_refused > 0
         for: 1m

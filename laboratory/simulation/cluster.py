@@ -208,6 +208,7 @@ class Cluster:
             node=NodeName(name),
             ipv4=ipv4,
             cluster=CLUSTER,
+            labels=("topology.kubernetes.io/region=eu-west-1",),
             nats=NATS,
             state_directory=str(directory),
             socket=str(directory / "agent.sock"),

@@ -139,11 +139,14 @@ def _listen(path: Path) -> socket.socket:
 
 async def _follow_events(session: Session, reconciler: Reconciler, driver: str) -> None:
     while True:
-        with suppress(Unavailable):  # the reconciler reports it
-            opening = call_engine("/events", event=["start", "die", "connect", "disconnect"])
-            async with opening as (_, events), in_background(restart_stranded(driver, session.reporter)):
-                await _reconcile_on(events, reconciler)
-        await reconciler.reconcile()
+        try:
+            with suppress(Unavailable):  # the reconciler reports it
+                opening = call_engine("/events", event=["start", "die", "connect", "disconnect"])
+                async with opening as (_, events), in_background(restart_stranded(driver, session.reporter)):
+                    await _reconcile_on(events, reconciler)
+            await reconciler.reconcile()
+        except Exception:  # the published ports would close with this process
+            logging.getLogger(__name__).exception("failed to reconcile the containers, will retry")
         await asyncio.sleep(1)
 
 

@@ -51,6 +51,16 @@ async def run(config: Config) -> None:
             "seconds until the earliest certificate expiry known to the leading operator; +Inf if none is known",
             lambda: certificates.seconds_left,
         )
+        metrics.gauge(
+            "etcd_members_down",
+            "members of etcd that the leading operator finds outside the quorum",
+            lambda: sum(not each.has_leader for each in rounds.members),
+        )
+        metrics.gauge(
+            "recovering",
+            "1 while agents get no updates, because etcd has lost data and is being filled again",
+            lambda: resources.mirror.barrier.is_recovering,
+        )
         owner = Replica(
             resources=resources,
             unreadable=informer.unreadable,

@@ -18,6 +18,7 @@ from cilia.contracts.ipam import IPAM_USAGE
 from cilia.contracts.keys import Keys
 from cilia.contracts.kinds import KINDS, kinds_of
 from cilia.contracts.messages import Empty
+from cilia.contracts.replicas import KvstoreMember
 from cilia.contracts.tables import Node, PolicyObject, Pool
 from cilia.runtime.errors import Refused, Unavailable
 from cilia.store.kvstore import Compacted, Compare, Etcd, KvstoreRefused, Txn, delete, put
@@ -33,6 +34,7 @@ from services.operator.findings import (
     compaction_warnings,
     policy_warnings,
     pool_warnings,
+    redundancy_warnings,
 )
 
 log = logging.getLogger(__name__)
@@ -146,6 +148,7 @@ class ClusterChecker:
     Attributes:
         leader_fence: The etcd condition that this replica is the leader. It keeps a stalled leader
             from writing after another replica has taken over.
+        members: The members of etcd at the latest check; empty unless this replica leads.
     """
 
     bus: Bus
@@ -157,16 +160,20 @@ class ClusterChecker:
     leader_fence: Compare
     wall_ns: Callable[[], int] = time.time_ns
     compaction: CompactionMonitor | None = None
+    members: list[KvstoreMember] = field(default_factory=list, init=False)
     _rows: RowChecks = field(default_factory=RowChecks, init=False)
 
     async def run(self) -> None:
         """Run the checks periodically, until cancelled."""
-        while True:
-            try:
-                await self.check_once()
-            except Unavailable as error:  # the next round finds the same again
-                log.warning("failed to store the operator's warnings, will retry: %s", error)
-            await asyncio.sleep(self.config.round_seconds)
+        try:
+            while True:
+                try:
+                    await self.check_once()
+                except Unavailable as error:  # the next round finds the same again
+                    log.warning("failed to store the operator's warnings, will retry: %s", error)
+                await asyncio.sleep(self.config.round_seconds)
+        finally:
+            self.members.clear()
 
     async def check_once(self) -> None:
         """Run all checks once, and store the changed findings.
@@ -180,6 +187,7 @@ class ClusterChecker:
             Kind.POLICY: partial(self._rows.check_policies, self.cache),
             Kind.CERTIFICATE: self._check_certificates,
             Kind.COMPACTION: self._check_compaction,
+            Kind.REDUNDANCY: self._check_members,
         }
         found: dict[Kind, Found] = {}
         for kind, check in checks.items():
@@ -204,6 +212,12 @@ class ClusterChecker:
         )
         now = datetime.fromtimestamp(self.wall_ns() / 1e9, UTC)
         return certificate_warnings(ends, now, self.config.certificate_days, self.certificates.overdue)
+
+    async def _check_members(self) -> Found:
+        """Only the manager on Kubernetes knows that each node is a machine of its own."""
+        self.members[:] = await self.etcd.members(self.config.etcd)
+        nodes = sum(not row.runs_cilium for row in self.cache.nodes.values()) if self.config.etcd.servers_file else 0
+        return redundancy_warnings(len(self.members), nodes)
 
     async def _check_compaction(self) -> Found | None:
         """Return None while the result is unknown, so that a previous leader's finding remains."""

@@ -15,6 +15,7 @@ from cilia.model.policy.language.left_out import LEFT_OUT, ORIGINAL_NAME, read_a
 from cilia.model.policy.stored.recovery import load_policy
 
 DAY_SECONDS = 86_400
+REDUNDANT_MEMBERS = 3
 
 
 class Kind(StrEnum):
@@ -25,6 +26,7 @@ class Kind(StrEnum):
     POLICY = "policy"
     CERTIFICATE = "certificate"
     COMPACTION = "compaction"
+    REDUNDANCY = "redundancy"
 
 
 Found = Mapping[str, str]
@@ -87,6 +89,14 @@ def compaction_warnings(hours: float) -> Found:
     """Return the finding about an etcd that has not compacted its history for ``hours``."""
     advice = "start it with --auto-compaction-mode=periodic --auto-compaction-retention=10m"
     return {"etcd": f"has not compacted its history for over {hours:g} h and will fill up; {advice}"}
+
+
+def redundancy_warnings(members: int, nodes: int) -> Found:
+    """Return the finding about Cilia's own etcd, if it has fewer members than the nodes allow."""
+    if not members < REDUNDANT_MEMBERS <= nodes:
+        return {}
+    advice = "check that three nodes are up, and that the chart's nodeSelector, affinity and tolerations allow them"
+    return {"etcd": f"has fewer than three members, so it does not survive the loss of its node; {advice}"}
 
 
 def changes(

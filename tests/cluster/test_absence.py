@@ -6,7 +6,7 @@ The tests configure short timeouts, so that the outages really exceed them.
 import asyncio
 import os
 from collections.abc import AsyncIterator, Iterator
-from contextlib import asynccontextmanager
+from contextlib import ExitStack, asynccontextmanager
 
 import pytest
 
@@ -14,6 +14,7 @@ from cilia.contracts.agent import MapContents, MapQuery
 from cilia.contracts.identities import Reserved
 from cilia.contracts.keys import Keys
 from laboratory.cluster import LocalCluster
+from laboratory.partitions import partition
 from laboratory.policies import Policies
 from laboratory.pool import clear
 from laboratory.traffic.attempts import reaches_tcp
@@ -34,12 +35,15 @@ SETTINGS = {
     service: {"election-seconds": "2"} | ({"stale-seconds": f"{STALE_SECONDS}"} if service == "ipam" else {})
     for service in SERVICES
 }
+PROBES = {"health-period-seconds": "3"}
 ALL = ("nats", "etcd", *(f"service/{service}-1" for service in SERVICES))
 
 
 @pytest.fixture(scope="module")
 def lasting() -> Iterator[LocalCluster]:
-    cluster = LocalCluster.up(f"absence-{os.getpid()}", nodes=3, service_settings=SETTINGS, forks=True)
+    cluster = LocalCluster.up(
+        f"absence-{os.getpid()}", nodes=3, agent_settings=PROBES, service_settings=SETTINGS, forks=True
+    )
     try:
         yield cluster
     finally:
@@ -184,7 +188,14 @@ async def test_node_removed_from_cluster_rejoins_with_all_its_pods(cluster: Loca
         if by_hand:
             assert policies.cilia("node", "delete", "node2").returncode != 0, "it lives"
             assert policies.cilia("node", "delete", "node1").returncode == 0
-        await wait_while(lambda: "node1" in policies.cilia("node", "list").stdout)
+        else:
+            await asyncio.sleep(FAULT_SECONDS)
+            assert await reaches_tcp(client, web.ipv4, PORT, seconds=5), "silence alone removes nothing"
+            assert "node delete" not in policies.cilia("status").stdout
+        with ExitStack() as cuts:
+            for other in () if by_hand else ("node2", "node3"):
+                cuts.enter_context(partition(cluster, "node1", other))
+            await wait_while(lambda: "node1" in policies.cilia("node", "list").stdout, seconds=60)
         assert not any("node1" in key for key in await truth(cluster))
         for address in web.addresses:
             await wait_while(lambda: reaches_tcp(client, address, PORT))  # noqa: B023 - awaited here

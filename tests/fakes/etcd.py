@@ -9,6 +9,7 @@ from dataclasses import replace
 from itertools import count
 from typing import Any
 
+from cilia.contracts.replicas import KvstoreMember
 from cilia.runtime.concurrency.deadline import check_deadline
 from cilia.runtime.concurrency.notify import Broadcast
 from cilia.runtime.errors import Failure, Unavailable
@@ -62,6 +63,9 @@ class FakeEtcd(Etcd):
         self._restores = 0
 
     # acts and views of tests
+
+    async def members(self, config):
+        return (KvstoreMember("etcd:2379", has_leader=True),)
 
     def set(self, key: str, value: bytes, lease: int = 0) -> int:
         """Write a key as another client does."""

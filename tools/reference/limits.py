@@ -22,7 +22,7 @@ Cilia refuses input above these limits, with an error that names the field. The 
 apply to a stored policy that already exceeds them: it stays enforced, and `cilia policy edit`, `audit`
 and `promote` work on it.
 
-Namespaces share the limits on imported Secrets and on the loadbalancer component's objects. A namespace
+Namespaces share the limits on policies, imported Secrets and the loadbalancer component's objects. A namespace
 gets more only while it has less than eight times what is free, so the others still have room."""
 
 

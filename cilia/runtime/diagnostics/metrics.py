@@ -24,6 +24,7 @@ Series: TypeAlias = Iterable[tuple[Labels, float]]
 
 LATENCY_BUCKETS: Final = (0.0005, 0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0, 10.0, 30.0)
 """Default upper bounds of the buckets of a latency histogram, in seconds."""
+_STARTED_SECONDS: Final = time.time()
 _SAMPLED_TRACE: Final = re.compile("00-([0-9a-f]{32})-([0-9a-f]{16})-[0-9a-f][13579bdf]")
 """W3C ``traceparent`` of a trace that is recorded."""
 
@@ -164,7 +165,8 @@ class Metrics:
 
 
 def add_process_metrics(metrics: Metrics) -> None:
-    """Export the resident memory and the CPU time of this process."""
+    """Export the start, the resident memory and the CPU time of this process."""
+    metrics.gauges("cilium_process_start_time_seconds", "when the process started", lambda: [({}, _STARTED_SECONDS)])
     metrics.gauges(
         "cilium_process_resident_memory_bytes", "resident memory of the process", lambda: [({}, rss_bytes())]
     )

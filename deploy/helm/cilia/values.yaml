@@ -517,8 +517,8 @@ etcd:
   # Maximum size of the database. 0 keeps etcd's default of 2 GiB. A large mesh needs more
   # (docs/operations/etcd.md).
   quotaBytes: 0
-  # How long Kubernetes must report the nodes of etcd's majority as unreachable or deleted before
-  # Cilia rebuilds etcd on other nodes. A longer time keeps the policy history through slow reboots,
+  # How long Kubernetes must report the nodes of etcd's majority as unreachable or deleted, or
+  # those nodes must lack their data, before Cilia rebuilds etcd. A longer time keeps the policy history through slow reboots,
   # but delays new pods after a real loss.
   rebuildSeconds: 15
   # Resource requests and limits of etcd.

@@ -32,6 +32,7 @@ MAX_ORDER_SECONDS: Final = 30.0
 """Maximum interval between two orders about encryption."""
 MAX_FAULT_SECONDS: Final = 60.0
 REBUILD: Final = "rebuild"
+TABLES: Final = ("nodes", "pools", "prefixes", "endpoints", "addresses", "resolved", "services", "backends")
 
 Fault = Callable[[Random, tuple[str, ...]], tuple[tuple[str, ...], tuple[str, ...]]]
 """Draws an act that begins a fault, and the one that ends it."""
@@ -75,6 +76,7 @@ FAULTS: Final[dict[str, Fault]] = {
     "fill": lambda _chance, _processes: (("fill",), ("clear",)),
     "compact": lambda _chance, _processes: (("compact",), ("compact",)),
     "lose": lambda chance, _processes: (("lose", f"{chance.uniform(0.01, 0.5):.2f}"), ("lose", "0")),
+    "stall": lambda chance, _processes: (("stall", chance.choice(TABLES)), ("lose", "0")),
     "jump": _jump,
     "backup": lambda _chance, _processes: (("backup",), ("restore",)),
     "offline-restore": lambda _chance, _processes: (("backup",), ("restore", OFFLINE)),

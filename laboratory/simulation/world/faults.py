@@ -157,6 +157,10 @@ class Faults:
         part, chance = float(share), self._cluster.chance
         self._cluster.nats.loses = lambda _subject: part > 0 and chance.random() < part
 
+    async def stall(self, table: str) -> None:
+        """Make NATS drop all messages of one table, so that the others get ahead of it."""
+        self._cluster.nats.loses = lambda subject: table in subject.split(".")[4:5]
+
 
 def healing(cluster: Cluster) -> Mapping[str, list[tuple[str, ...]]]:
     """Return the acts that undo all faults, by name, in order."""

@@ -12,6 +12,7 @@ Each line has a time in seconds, an *act* (a user action or a fault), and the ac
     3.5 expose s1 a Local           a Service for app a, with its internalTrafficPolicy
     4.0 freeze policy-1             SIGSTOP
     9.0 thaw policy-1
+    9.2 stall nodes                 the subscribers of one table get nothing until ``lose 0``
     9.5 wipe offline                etcd loses its data while all components are stopped
     9.8 rebuild                     a new control plane, with the nodes of the last ``save``
 

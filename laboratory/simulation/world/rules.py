@@ -10,6 +10,8 @@ from typing import Final, Self
 
 PORT: Final = 80
 OTHER_PORT: Final = 81
+WORLD_PORT: Final = 443
+"""No flow uses it. Its rule only adds rows to the prefixes table, as real policies do."""
 DIRECTIONS: Final = {False: ("ingress", "from"), True: ("egress", "to")}
 
 
@@ -77,7 +79,9 @@ class Rule:
             spec[direction] = [{f"{side}Entities": [self.entity]}]
             return spec | ({f"{direction}Deny": [peers]} if self.peers else {})
         ports = [{"ports": [{"port": str(PORT), "protocol": "TCP"}]}]
-        return spec | {direction: [{**peers, "toPorts": ports} if self.peers else {}]}
+        world = {f"{side}CIDRSet": [{"cidr": "0.0.0.0/0", "except": ["169.254.169.254/32"]}]}
+        world_rule = world | {"toPorts": [{"ports": [{"port": str(WORLD_PORT), "protocol": "TCP"}]}]}
+        return spec | {direction: [{**peers, "toPorts": ports}, world_rule] if self.peers else [{}]}
 
     def document(self, name: str) -> str:
         """Return the policy's manifest."""

@@ -26,6 +26,7 @@ from services.kubernetes.gateways.managed import ManagedKind, gateway_of, metada
 from services.kubernetes.gateways.manifests import Failure, owner_reference
 from services.kubernetes.gateways.merging import Json
 from services.kubernetes.gateways.ownership import is_ours
+from services.kubernetes.gateways.spreading import Spreader
 from services.kubernetes.imports.services import SOURCE
 from services.kubernetes.imports.sources import Sources
 from services.kubernetes.workqueue import WorkQueue
@@ -70,6 +71,7 @@ class Infrastructure:
         self._namespaces = Reflector(api.client, NAMESPACES, _read_metadata, metadata_only=True, only=config.namespace)
         self._written = (self._slices, self._services, self._budgets, self._deployments)
         self.reflectors = (*self._written, self._pods, self._namespaces)
+        self.spreader = Spreader(api, self._pods.objects)
         self._deadlines: dict[str, float] = {}
 
     async def run(self) -> None:

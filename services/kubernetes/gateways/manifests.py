@@ -153,7 +153,7 @@ def _build_endpoints(pods: Iterable[Json], family: str) -> Iterator[Json]:
         about, status = pod["metadata"], pod.get("status", {})
         addresses = [each["ip"] for each in status.get("podIPs", ()) if (":" in each["ip"]) == (family == "IPv6")]
         if addresses and status.get("phase") not in TERMINAL_PHASES:
-            is_serving, is_ending = bool(_find_condition(pod, "Ready", "True")), "deletionTimestamp" in about
+            is_serving, is_ending = bool(find_condition(pod, "Ready", "True")), "deletionTimestamp" in about
             yield {
                 "addresses": addresses,
                 "conditions": {"ready": is_serving and not is_ending, "serving": is_serving, "terminating": is_ending},
@@ -165,11 +165,11 @@ def _build_endpoints(pods: Iterable[Json], family: str) -> Iterator[Json]:
 def find_pod_failure(deployments: Iterable[Json], pods: Iterable[Json]) -> Failure | None:
     """Return why a pod is not created, scheduled or started, if Kubernetes says so."""
     for each in deployments:
-        if found := _find_condition(each, "ReplicaFailure", "True"):
+        if found := find_condition(each, "ReplicaFailure", "True"):
             return Failure(f"failed to create a pod: {found.get('message')}")
     for each in pods:
         name = "{namespace}/{name}".format_map(each["metadata"])
-        if found := _find_condition(each, "PodScheduled", "False"):
+        if found := find_condition(each, "PodScheduled", "False"):
             return Failure(f"failed to schedule pod {name}: {found.get('message')}")
         for container in each.get("status", {}).get("containerStatuses", ()):
             reason = container.get("state", {}).get("waiting", {}).get("reason")
@@ -178,7 +178,8 @@ def find_pod_failure(deployments: Iterable[Json], pods: Iterable[Json]) -> Failu
     return None
 
 
-def _find_condition(body: Json, kind: str, status: str) -> Json | None:
+def find_condition(body: Json, kind: str, status: str) -> Json | None:
+    """Return an object's condition of a type, if it has the given status."""
     conditions = body.get("status", {}).get("conditions", ())
     return next((each for each in conditions if (each["type"], each["status"]) == (kind, status)), None)
 

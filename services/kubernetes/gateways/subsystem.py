@@ -89,6 +89,7 @@ class _GatewayLoops:
             "status": self._write_status,
             "events": self._writer.events.run,
             "infrastructure": self._keep_infrastructure,
+            "spreading": self._infrastructure.spreader.run,
         }
 
     def warnings(self) -> Iterator[str]:
@@ -100,6 +101,7 @@ class _GatewayLoops:
             if watch.problem:
                 yield f"the {watch.resource.plural} of gateways are out of date: {watch.problem}"
         yield from (f"gateway {name}: {failure.message}" for name, failure in self._failures.objects.items())
+        yield from self._infrastructure.spreader.warnings()
 
     async def _wait_for_objects(self) -> list[str]:
         await self._statuses.complete.wait()

@@ -50,7 +50,7 @@ class Config(Struct, frozen=True, kw_only=True):
     state_directory: Path = Path("/etcd/data")
     """etcd's data directory."""
     rebuild_seconds: float = 15.0
-    """How long the nodes of etcd's majority must be unreachable, deleted or empty before a rebuild."""
+    """How long the nodes of etcd's majority must be unreachable, deleted or empty for a rebuild."""
     ports: Ports = Ports()
     api: ApiConfig = ApiConfig()
     telemetry: MetricsTls = MetricsTls()

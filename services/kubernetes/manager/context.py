@@ -16,6 +16,7 @@ from services.kubernetes.api.errors import NotFound
 from services.kubernetes.api.objects import Part
 from services.kubernetes.api.reflector import Reflector
 from services.kubernetes.api.resources import DEPLOYMENTS, NODES, PODS, Resource
+from services.kubernetes.api.scheduling import Node
 from services.kubernetes.manager.config import Config
 from services.kubernetes.manager.objects import (
     CILIA_SELECTOR,
@@ -24,7 +25,6 @@ from services.kubernetes.manager.objects import (
     RESCUE_COMPONENT,
     SERVER_DEPLOYMENT,
     Deployment,
-    Node,
     Pod,
     ReplicaSet,
 )

@@ -12,13 +12,13 @@ from typing import Final
 from services.kubernetes.api.client import Request
 from services.kubernetes.api.objects import Part
 from services.kubernetes.api.resources import DEPLOYMENTS
+from services.kubernetes.api.scheduling import Node
 from services.kubernetes.manager.context import Context, Inventory
 from services.kubernetes.manager.objects import (
     COMPONENT_LABEL,
     MERGE_PATCH,
     REPLICA_SETS,
     Deployment,
-    Node,
     Pod,
     ReplicaSet,
 )

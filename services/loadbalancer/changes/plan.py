@@ -17,7 +17,7 @@ from cilia.model.allocation.catalog import service_of
 from cilia.model.allocation.draft import Draft
 from cilia.model.allocation.errors import NoCapacity, ObjectMissing
 from cilia.model.allocation.networks import Networks
-from cilia.model.shares import Shares, is_nearly_reached
+from cilia.model.shares import has_room
 from cilia.runtime.concurrency.time_slice import Steps
 from cilia.store.replica.origins import OtherOrigin
 from services.loadbalancer.changes.admission import admit, admit_pod_pools
@@ -110,7 +110,7 @@ def plan_objects(
 
 def _require_room(stored: Collection[str], created: Collection[str]) -> None:
     count = len(stored) + len(created)
-    if created and is_nearly_reached(MAX_OBJECTS, count) and not all(map(Shares(MAX_OBJECTS, stored).take, created)):
+    if not has_room(MAX_OBJECTS, stored, created):
         reason = f"objects would be stored; the limit per cluster is {MAX_OBJECTS:,}, and no namespace may use it up"
         raise NoCapacity("", "text", count, reason)
 

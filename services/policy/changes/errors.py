@@ -46,7 +46,7 @@ class TooManyStored(Refused):
     """The cluster would exceed its policy limit, which lets every agent keep all policy names."""
 
     def __init__(self, count: int) -> None:
-        text = f"there would be {count:,} policies; the limit per cluster is {MAX_POLICIES:,}"
+        text = f"there would be {count:,} policies; the limit per cluster is {MAX_POLICIES:,}, and no namespace may use it up"
         super().__init__(Problem(ProblemCode.EXHAUSTED, text, field="text", value=str(count)))
 
 

@@ -21,6 +21,7 @@ from cilia.contracts.policies import (
     SyncPolicies,
 )
 from cilia.contracts.tables import PolicyObject
+from cilia.model.shares import has_room
 from cilia.runtime.concurrency.backoff import Backoff
 from cilia.runtime.concurrency.keyed_lock import KeyedLock
 from cilia.store.kvstore import Etcd, TransactionTooLarge, Txn, TxnResult, get
@@ -260,9 +261,9 @@ class Store:
             TooManyStored: There would be too many policies.
             ChangeTooLarge: The transaction exceeds etcd's limits.
         """
-        created = sum(each.action is ChangeAction.CREATED for each in plan.changes)
-        if created and not may_overflow and len(self.known) + created > MAX_POLICIES:
-            raise TooManyStored(len(self.known) + created)
+        created = [each.key for each in plan.changes if each.action is ChangeAction.CREATED]
+        if not (may_overflow or has_room(MAX_POLICIES, self.known, created)):
+            raise TooManyStored(len(self.known) + len(created))
         txn = write_change(self.keys, plan)
         try:
             self.etcd.limits.check(txn.request())

@@ -12,6 +12,14 @@ CiliaServiceDown:
   up{job="cilia-policy",instance="2"}: ["0+0x30", "0+0x30"]
 CiliaComponentFailing:
   cilia_component_restarts_total{component="ipam"}: ["0+0x27 1 1 1", "0+3x30"]
+CiliaProcessRestarting:
+  cilium_process_start_time_seconds: ["1+0x25 2+0x4", "1+0x25 2 3 4 4 4"]
+CiliaEtcdMemberDown:
+  cilia_etcd_members_down: ["0+0x29 1", "1+0x30"]
+CiliaEtcdRebuilt:
+  cilia_recovering: ["1 0+0x29", "0+0x25 1 0 0 0 0"]
+CiliaAgentLoopFailed:
+  cilia_loop_failure_timestamp_seconds{part="bgp",loop="bgp"}: ["60+0x30", "1500+0x30"]
 CiliaNodesSilent:
   cilia_nodes_stale: ["0+0x29 1", "1+0x30"]
 CiliaFindings:

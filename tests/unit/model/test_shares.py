@@ -1,7 +1,7 @@
 """One namespace cannot use up a cluster-wide limit."""
 
 from cilia.contracts.secrets import SecretSummary
-from cilia.model.shares import Shares, is_nearly_reached
+from cilia.model.shares import Shares, has_room
 from services.kubernetes.policy_secrets import choose_watched
 
 
@@ -9,7 +9,8 @@ def test_namespace_gets_most_of_a_limit_and_leaves_room_for_others():
     shares = Shares(512, ())
     taken = [sum(shares.take(f"Gateway/{namespace}/web") for _ in range(1000)) for namespace in "abc"]
     assert taken == [456, 50, 6]
-    assert (is_nearly_reached(512, 455), is_nearly_reached(512, 456)) == (False, True)
+    stored = [f"Gateway/a/{number}" for number in range(456)]
+    assert [has_room(512, stored, [f"Gateway/{namespace}/new"]) for namespace in "ab"] == [False, True]
 
 
 def test_new_secrets_count_against_the_namespace_that_names_them_and_displace_none():

@@ -14,6 +14,7 @@ from services.operator.findings import (
     changes,
     policy_warnings,
     pool_warnings,
+    redundancy_warnings,
 )
 
 NOW = datetime(2026, 1, 1, tzinfo=UTC)
@@ -67,3 +68,8 @@ def test_operator_writes_only_changed_warnings_to_etcd() -> None:
         "pool/red": None,
         "former/x": None,
     }
+
+
+@pytest.mark.parametrize(("members", "nodes", "warns"), [(1, 2, False), (1, 3, True), (2, 9, True), (3, 9, False)])
+def test_etcd_with_fewer_members_than_the_nodes_allow_is_a_finding(members, nodes, warns):
+    assert [*redundancy_warnings(members, nodes)] == ["etcd"] * warns

@@ -21,7 +21,7 @@
 {{- range $pods.imagePullSecrets | default .Values.images.pullSecrets }}
   {{- $pullSecrets = append $pullSecrets (dict "name" .) }}
 {{- end }}
-{{- $pod := dict }}
+{{- $pod := dict "priorityClassName" "cilia-gateway" }}
 {{- range $name, $value := dict
   "nodeSelector" (merge (dict) ($pods.nodeSelector | default dict) (.Values.agent.nodeSelector | default dict) (dict "kubernetes.io/os" "linux"))
   "tolerations" $pods.tolerations

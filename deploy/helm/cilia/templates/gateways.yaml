@@ -18,6 +18,17 @@ metadata:
 rules:
   - {apiGroups: [apps], resources: [deployments], verbs: [get, list, watch, create, update, delete]}
   - {apiGroups: [policy], resources: [poddisruptionbudgets], verbs: [get, list, watch, create, update, delete]}
+  - {apiGroups: [""], resources: [pods/eviction], verbs: [create]}
+---
+# Any tenant can create a Gateway, so its pods must not displace others.
+apiVersion: scheduling.k8s.io/v1
+kind: PriorityClass
+metadata:
+  name: cilia-gateway
+  labels: {{- include "cilia.selector" "gateways" | nindent 4 }}
+value: 1000000000
+preemptionPolicy: Never
+description: Keeps the replicas of Cilia's gateways from being preempted or evicted before their backends.
 ---
 apiVersion: rbac.authorization.k8s.io/v1
 kind: RoleBinding

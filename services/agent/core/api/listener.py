@@ -7,6 +7,7 @@ import asyncio
 import os
 import socket
 from collections.abc import Awaitable, Callable
+from contextlib import suppress
 from pathlib import Path
 
 ClientHandler = Callable[[asyncio.StreamReader, asyncio.StreamWriter], Awaitable[None]]
@@ -24,7 +25,7 @@ class Listener:
         self._path = path
         self._serve = serve
         self._line_limit = line_limit
-        self._callers: set[asyncio.StreamWriter] = set()
+        self._callers: dict[asyncio.StreamWriter, asyncio.Task[object] | None] = {}
 
     @property
     def client_count(self) -> int:
@@ -47,17 +48,18 @@ class Listener:
                 await server.serve_forever()
         finally:
             bound.close()
-            for writer in self._callers:
-                writer.close()
+            for task in filter(None, self._callers.values()):
+                task.cancel()  # the subsystems that it uses may be about to close
             if self._path.exists() and self._path.stat().st_ino == own:
                 self._path.unlink()
 
     async def _serve_caller(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-        self._callers.add(writer)
+        self._callers[writer] = asyncio.current_task()
         try:
-            await self._serve(reader, writer)
+            with suppress(asyncio.CancelledError):  # asyncio would log it
+                await self._serve(reader, writer)
         finally:
-            self._callers.discard(writer)
+            del self._callers[writer]
             writer.close()
 
 

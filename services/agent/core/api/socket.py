@@ -51,6 +51,8 @@ class ApiSocket:
                 if isinstance(reply, MonitorFilter):
                     await stream_flows(self._sinks, reply, reader, writer)
                     return
+                if writer.is_closing():  # uvloop raises RuntimeError for a write
+                    return
                 writer.write(_encode_line(reply))
                 await writer.drain()
         except (OSError, ValueError) as error:  # ValueError: a line beyond the limit

@@ -77,8 +77,9 @@ class PluginSocket:
             variables = _parse_environment(await reader.readexactly(environment))
             message = Message(variables, await reader.readexactly(configuration))
             status, document = await self._handle_until_disconnect(message, reader)
-            writer.write(b"%d\n%s" % (status, document))
-            await writer.drain()
+            if not writer.is_closing():  # uvloop raises RuntimeError for a write
+                writer.write(b"%d\n%s" % (status, document))
+                await writer.drain()
         except (OSError, ValueError, asyncio.IncompleteReadError) as error:
             log.info("failed to serve a client of the CNI socket: %s", error)
 

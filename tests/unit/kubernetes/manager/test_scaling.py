@@ -3,7 +3,8 @@
 import msgspec
 import pytest
 
-from services.kubernetes.manager.objects import COMPONENT_LABEL, MAX_REPLICAS_ANNOTATION, Deployment, Node, Pod
+from services.kubernetes.api.scheduling import Node
+from services.kubernetes.manager.objects import COMPONENT_LABEL, MAX_REPLICAS_ANNOTATION, Deployment, Pod
 from services.kubernetes.manager.scaling import wanted_replicas
 
 METADATA = {"name": "x", "labels": {COMPONENT_LABEL: "server"}, "annotations": {MAX_REPLICAS_ANNOTATION: "4"}}
