@@ -62,8 +62,7 @@ async def run(config: Config) -> None:
         async with stop_on_signals(SIGTERM, SIGINT) as stop:
             overrides = await NodeOverrides.load(config)
             while not stop.is_set():
-                if "log.level" in overrides.replaced_settings():
-                    set_level(overrides.config.log)
+                set_level(overrides.config.log)
                 try:
                     async with open_kernel(overrides.config) as kernel:
                         kernel.is_first_run = is_first_run

@@ -34,7 +34,7 @@ TESTS: Final = Path(__file__).parent
 SCENARIOS: Final = TESTS / "scenarios"
 KUBEADM: Final = TESTS / "kubeadm"
 UPSTREAM: Final = TESTS / "upstream"
-KUBEADM_PARTS: Final = ("defaults", "servers", "lifecycle", "replacement", "pinned", "rendered", "mesh")
+KUBEADM_PARTS: Final = ("defaults", "scaling", "servers", "lifecycle", "replacement", "pinned", "rendered", "mesh")
 """Modules whose tests make their own clusters."""
 
 

@@ -432,7 +432,7 @@ SUITES: Final = _with_paths(
         "kubeadm",
         "clusters made by kubeadm, whose nodes are replaced, destroyed and cut off under traffic",
         "python -m tests.kubernetes --allow-skip --name kubeadm "
-        "--only defaults servers lifecycle replacement pinned rendered mesh",
+        "--only defaults scaling servers lifecycle replacement pinned rendered mesh",
         minutes=70,
         in_ci=InCi.NEVER,
         tests=("tests/kubernetes/kubeadm",),

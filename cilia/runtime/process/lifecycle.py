@@ -1,6 +1,6 @@
 """Supervises a component's long-running asyncio tasks (*loops*), and stops them on a signal.
 
-A loop runs until it is cancelled. If it fails or returns, the process exits with an error that
+A loop runs until it is cancelled. If it fails or returns, its supervisor raises an error that
 names the loop. Restarting is the normal recovery: state is reloaded from etcd, NATS, pinned maps
 and netlink.
 """
