@@ -29,8 +29,8 @@
 #define MAX_FLOW_BATCH       32
 #define SLOTS_PER_BATCH_FLOW 4096
 
-/* Sets that are searched for a half-open flow. The oldest of several is evicted, so a handshake that
- * has just begun survives. The search ends early once it has a flow. */
+/* Sets that are searched for a half-open flow. The oldest of several is evicted, so a handshake
+ * that has just begun survives. The search ends early once it has a flow. */
 #define MIN_HALF_OPEN_SETS 4
 #define MAX_HALF_OPEN_SETS 32
 

@@ -29,6 +29,7 @@
 #include "lib/nodeport/table.h"
 #include "lib/policy/decision.h"
 #include "lib/policy/host.h"
+#include "lib/scratch/dns.h"
 #include "lib/trace/drop.h"
 #include "lib/trace/event.h"
 #include "maps/address.h"
@@ -104,19 +105,14 @@ struct pipeline {
 	struct host_decision host;
 };
 
-struct {
-	__uint(type, BPF_MAP_TYPE_PERCPU_ARRAY);
-	__uint(max_entries, 1);
-	__type(key, __u32);
-	__type(value, struct pipeline);
-} cilia_scratch SEC(".maps");
+_Static_assert(sizeof(struct pipeline) <= sizeof(struct dns_context), "it is in cilia_workspace");
 
 /* Return the state for a new packet at a hook. NULL is impossible, but the verifier needs a check.
  */
 static __always_inline struct pipeline *begin_pipeline(__u32 hook)
 {
-	__u32 zero = 0;
-	struct pipeline *state = bpf_map_lookup_elem(&cilia_scratch, &zero);
+	__u32 index = PIPELINE_SCRATCH;
+	struct pipeline *state = bpf_map_lookup_elem(&cilia_workspace, &index);
 
 	if (!state)
 		return NULL;

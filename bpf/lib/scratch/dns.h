@@ -162,12 +162,15 @@ enum dns_user {
 	DNS_USERS,
 };
 
+/* The last element holds a struct pipeline, because from_uplink can use no further map. */
+#define PIPELINE_SCRATCH DNS_USERS
+
 struct {
 	__uint(type, BPF_MAP_TYPE_PERCPU_ARRAY);
-	__uint(max_entries, DNS_USERS);
+	__uint(max_entries, DNS_USERS + 1);
 	__type(key, __u32);
 	__type(value, struct dns_context);
-} cilia_dns_context SEC(".maps");
+} cilia_workspace SEC(".maps");
 
 /* Argument of the callbacks. */
 struct dns_loop {
@@ -177,7 +180,7 @@ struct dns_loop {
 
 static __always_inline struct dns_context *dns_context(__u32 user)
 {
-	return bpf_map_lookup_elem(&cilia_dns_context, &user);
+	return bpf_map_lookup_elem(&cilia_workspace, &user);
 }
 
 /* Return `index`, which must be below `size`, in a form whose bound the verifier can prove. */

@@ -186,7 +186,7 @@ def test_legacy_bpf_maps_with_old_pin_names_keep_enforcing_policy(here: Node, pi
 def test_bpf_map_migration_replaces_old_map_pins(here: Node, later: Path, pins: Path) -> None:
     ids = {pin.name: open_map_info(pin).id for pin in pins.iterdir()}
     with load_later(here, later, pins) as objects:
-        assert set(objects.remade) == {*TABLES, "cilia_policy", "cilia_scratch"}
+        assert set(objects.remade) == {*TABLES, "cilia_policy"}
         migrate(objects, pins)
         remade = set(objects.remade)
     assert {name for name, number in ids.items() if open_map_info(pins / name).id != number} == remade

@@ -1,4 +1,4 @@
-"""A cluster with a gateway and realistic policies, to which an autoscaler adds short-lived nodes."""
+"""A cluster with a gateway and realistic policies, whose autoscaler adds short-lived nodes."""
 
 import pytest
 
