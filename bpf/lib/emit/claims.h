@@ -36,7 +36,7 @@ struct election_frame {
 } __attribute__((packed));
 
 static __always_inline const struct l2_claim *claim_of(const struct __sk_buff *ctx,
-							   const struct address *address)
+						       const struct address *address)
 {
 	const struct l2_claim *claim = bpf_map_lookup_elem(&CLAIMS, address);
 
@@ -44,7 +44,7 @@ static __always_inline const struct l2_claim *claim_of(const struct __sk_buff *c
 }
 
 static __always_inline int answer_sender(const struct __sk_buff *ctx, struct ethhdr *ethernet,
-				     const struct l2_claim *claim)
+					 const struct l2_claim *claim)
 {
 	__builtin_memcpy(ethernet->h_dest, ethernet->h_source, ETH_ALEN);
 	__builtin_memcpy(ethernet->h_source, claim->mac, ETH_ALEN);

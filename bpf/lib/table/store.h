@@ -66,7 +66,8 @@ __noinline __u64 age_of(__u32 family, __u32 line, __u32 position)
 	if (!entry)
 		return 0;
 	idle = coarse_now() - entry->last_seen;
-	return (is_half_open(entry) ? AGE_HALF_OPEN : 0) | (__u64)(idle > 0 ? idle : 0) << 32 | cell;
+	return (is_half_open(entry) ? AGE_HALF_OPEN : 0) | (__u64)(idle > 0 ? idle : 0) << 32 |
+	       cell;
 }
 
 /* Remove the flow of `sets` sets, starting at `line`, that has the highest age_of(). Returns its
