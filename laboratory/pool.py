@@ -9,6 +9,7 @@ from itertools import count
 from cilia.cli.localcluster.cluster import STARTUP_SECONDS
 from cilia.cli.localcluster.health import NotHealthy, wait_until_healthy, wait_until_routable
 from cilia.cli.localcluster.procfs import is_running
+from cilia.cli.localcluster.state import load_state
 from laboratory.cluster import CLOUD_LABELS, LocalCluster
 from laboratory.faults.firewalls import USUAL, set_firewall
 from laboratory.policies import Policies
@@ -120,6 +121,7 @@ def clear(cluster: LocalCluster) -> None:
 
 def reset(cluster: LocalCluster) -> bool:
     """Restore a cluster's original processes and clear it; return True if it can be used again."""
+    cluster.state = load_state(cluster.state.name)  # a command may have restarted a process
     for name, process in cluster.state.processes.items():
         cluster.thaw(name)
         if name in cluster.reconfigured or not is_running(process):

@@ -11,6 +11,7 @@ import msgspec
 
 from cilia.cli.localcluster.cluster import LocalCluster
 from cilia.cli.localcluster.layout import netns_path
+from cilia.contracts import labels
 from cilia.contracts.agent import EndpointPolicy, EndpointReference, LocalEndpoints, MapContents, MapQuery
 from cilia.contracts.identities import PREFIX_SCOPE, Numbering, Reserved
 from cilia.contracts.ids import Identity
@@ -112,12 +113,13 @@ async def differences(cluster: LocalCluster) -> list[str]:
         return [f"endpoints of {node}, which is no node" for node in sorted(orphans)]
     resolved = resolve(keys, records, cluster.layout.name)
     abroad = _abroad(keys, records)
+    identities = {node: _identity_of(node, keys, records) for node in nodes}
     try:
         return [
             difference
             for node in nodes
             for difference in (
-                *_ipcache(cluster, node, nodes, endpoints, resolved, abroad),
+                *_ipcache(cluster, node, identities, endpoints, resolved, abroad),
                 *_endpoints(cluster, node, endpoints),
                 *_rejoining(cluster, node),
                 *_policies(cluster, node, endpoints, resolved),
@@ -127,13 +129,30 @@ async def differences(cluster: LocalCluster) -> list[str]:
         return [str(failure)]
 
 
+def _identity_of(node: Node, keys: Keys, records: list[Record]) -> int:
+    """Return the newest identity that has most of a node's labels, and no others."""
+    own = labels.node(node.labels)
+    stored = (each for each in records if each.key.startswith(keys.identities))
+    found = [
+        (len(texts), each.create_revision, int(each.key.removeprefix(keys.identities)))
+        for each in stored
+        if (texts := labels.from_canonical(each.value.decode())) <= own
+    ]
+    return max(found)[-1] if found else Reserved.REMOTE_NODE
+
+
 def _rejoining(cluster: LocalCluster, node: Node) -> list[str]:
     pods = cluster.agent_call(node.name, "endpoint-list", Empty(), LocalEndpoints).endpoints
     return [f"{node.name} holds back {pod.name}" for pod in pods if pod.is_held_for_all]
 
 
 def _ipcache(
-    cluster: LocalCluster, node: Node, nodes: list[Node], endpoints: list[Endpoint], resolved: Resolved, abroad: Abroad
+    cluster: LocalCluster,
+    node: Node,
+    nodes: dict[Node, int],
+    endpoints: list[Endpoint],
+    resolved: Resolved,
+    abroad: Abroad,
 ) -> list[str]:
     """Compare what a node knows of addresses: its own pods, those that its policy tells apart, the
     blocks of all others, and nodes; likewise of remote clusters.
@@ -147,14 +166,9 @@ def _ipcache(
         if each.node == node.name or each.identity in known
         for address in _both(each)
     }
-    for each in nodes:
-        is_here = each.name == node.name
-        wanted |= dict.fromkeys(
-            _both(each), (Reserved.HOST, "0.0.0.0") if is_here else (Reserved.REMOTE_NODE, each.ipv4)
-        )
-        wanted |= dict.fromkeys(
-            _gateways(each), (Reserved.HOST, "0.0.0.0") if is_here else (Reserved.REMOTE_NODE, each.ipv4)
-        )
+    for each, identity in nodes.items():
+        entry = (Reserved.HOST, "0.0.0.0") if each.name == node.name else (identity, each.ipv4)
+        wanted |= dict.fromkeys((*_both(each), *_gateways(each)), entry)
     wanted |= {cidr: (Reserved.POD, each.ipv4) for each in nodes if each.name != node.name for cidr in each.pod_cidrs}
     wanted |= abroad.places | {address: entry for address, entry in abroad.pods.items() if entry[0] in known}
     if node.routing == "native" and not node.has_egress_gateway:  # a gateway checks which node owns a pod

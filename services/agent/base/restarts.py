@@ -75,8 +75,11 @@ class Restarts(Subsystem):
         """Register the time of each part's failure. A counter would hide the first one."""
         metrics.gauges(
             "cilia_loop_failure_timestamp_seconds",
-            "when a part of the agent last restarted, and which loop had failed",
-            lambda: [({"part": part, "loop": each.loop}, each.unix_seconds) for part, each in self._latest.items()],
+            "when a part of the agent last restarted, and which loop had failed; 0 if none has",
+            lambda: (
+                [({"part": part, "loop": each.loop}, each.unix_seconds) for part, each in self._latest.items()]
+                or [({"part": "", "loop": ""}, 0)]
+            ),
         )
 
     def _keeps_failing(self, failure: _Failure) -> bool:

@@ -7,9 +7,9 @@ from collections.abc import Iterator
 
 import pytest
 
-from cilia.cli.localcluster.cluster import LocalCluster
 from cilia.cli.localcluster.layout import HUB_ADDRESS, netns_path
 from cilia.runtime.net.netns import inside
+from laboratory.cluster import LocalCluster
 from laboratory.command_line import cilia
 from laboratory.policies import Policies
 
