@@ -44,6 +44,8 @@ class Planter:
         except TimeoutError:
             if not self.running[name].expired():
                 raise
+            if (once := self.directory / "once").read_text() == name:
+                once.write_text("")
             raise PlantedError(name) from None
         finally:
             del self.running[name]
@@ -54,8 +56,6 @@ class Planter:
             for path in (self.directory / "once", self.directory / "always"):
                 if (timeout := self.running.get(path.read_text())) and timeout.when() is None:
                     timeout.reschedule(asyncio.get_running_loop().time() + RUNNING_SECONDS)
-                    if path.name == "once":
-                        path.write_text("")
 
 
 def main():

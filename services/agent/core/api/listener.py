@@ -10,6 +10,8 @@ from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from pathlib import Path
 
+from cilia.runtime.concurrency.cancellation import CLEANUP_SECONDS, cancel_all
+
 ClientHandler = Callable[[asyncio.StreamReader, asyncio.StreamWriter], Awaitable[None]]
 
 
@@ -48,10 +50,10 @@ class Listener:
                 await server.serve_forever()
         finally:
             bound.close()
-            for task in filter(None, self._callers.values()):
-                task.cancel()  # the subsystems that it uses may be about to close
             if self._path.exists() and self._path.stat().st_ino == own:
                 self._path.unlink()
+            # The subsystems that they use may be about to close.
+            await cancel_all(*filter(None, self._callers.values()), again_seconds=CLEANUP_SECONDS)
 
     async def _serve_caller(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         self._callers[writer] = asyncio.current_task()

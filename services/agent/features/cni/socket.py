@@ -6,6 +6,7 @@ from collections.abc import Awaitable, Callable, Mapping
 from pathlib import Path
 from typing import Final, NamedTuple
 
+from cilia.runtime.concurrency.cancellation import CLEANUP_SECONDS, cancel_all
 from services.agent.core.api.listener import Listener
 
 log = logging.getLogger(__name__)
@@ -97,6 +98,5 @@ class PluginSocket:
                 return await answering
             raise ConnectionError(f"the client cancelled the CNI command {message.environment.get('CNI_COMMAND')}")
         finally:
-            for task in (answering, leaving):
-                task.cancel()
+            await cancel_all(answering, leaving, again_seconds=CLEANUP_SECONDS)
             await asyncio.wait({answering, leaving})
