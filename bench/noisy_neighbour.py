@@ -230,19 +230,24 @@ async def count_lost(here: Neighbours, seconds: float) -> float:
 
 
 async def measure_syn_flood(here: Neighbours, clients: int) -> list[Figure]:
-    """Count the clients that get through, once the flood has had time to fill the pod's quota."""
+    """Count the clients that get through, once the flood has filled the node's tables."""
     cluster, world, node = here.cluster, here.resolver, here.cluster.host("node1")
     backend = cluster.pod("node1", NAMESPACE, "flooded", {"app": "web"})
     ports = [{"port": ECHO, "nodePort": NODE_PORT}]
     Services(cluster).apply(service(type="NodePort", ports=ports))
-    maps = cluster.agent_call("node1", "map-list", Empty(), MapList).maps
-    fill_seconds = next(each.max_entries for each in maps if each.name == "cilia_ct4") / 2 / SYNS_PER_SECOND
+
+    def is_full() -> bool:
+        maps = cluster.agent_call("node1", "map-list", Empty(), MapList).maps
+        return any(each.entries > 0.99 * each.max_entries for each in maps if each.name == "cilia_external")
+
     served = {}
     async with echoing([backend], tcp=[ECHO]), echoing([node], tcp=[OWN_PORT]):
         established = [await connect(world, node.ipv4, NODE_PORT) for _ in range(ESTABLISHED)]
         for port in (OWN_PORT, NODE_PORT):
             with syn_flooding(world, node.ipv4, port, per_second=SYNS_PER_SECOND):
-                await asyncio.sleep(fill_seconds if port == NODE_PORT else ADVANCE_SECONDS)
+                await asyncio.sleep(ADVANCE_SECONDS)
+                while port == NODE_PORT and not await asyncio.to_thread(is_full):  # noqa: ASYNC110
+                    await asyncio.sleep(2)
                 attempts = []
                 for _ in range(clients):
                     attempts.append(asyncio.create_task(reaches_tcp(world, node.ipv4, port, seconds=0.9)))
