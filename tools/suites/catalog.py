@@ -398,7 +398,7 @@ SUITES: Final = _with_paths(
         "loop-failures",
         "each loop of an agent fails, once and permanently, in the clusters of the soak",
         "python -m tests.loop_failures",
-        minutes=25,
+        minutes=30,
         in_ci=InCi.NEVER,
         packages=("http", "bgp", "dns"),
     ),
