@@ -44,7 +44,7 @@ class LoopDriver(Driver):
         for name in ("once", "always"):
             (self.directory / name).touch()
         site.east.expected_crashes.append("PlantedError")
-        # Restarts follow each other too closely for a heartbeat, and a stale node loses its gateway.
+        # The restarts leave no time for a heartbeat, and a stale node loses its gateway.
         site.east.restart("service/ipam-1", settings={"stale-seconds": "600"})
         site.east.kill(f"agent/{NODE}")
         site.east.start(

@@ -56,6 +56,8 @@ def labels_of(expression: promql.Expr) -> set[str]:
             sides = labels_of(left), labels_of(right)
             assert not all(sides) or sides[0] == sides[1], "sides that never match"
             return sides[0] or sides[1]
+        case promql.Call(args=[]):
+            return set()
         case promql.Call(func=function, args=[*_, last]):
             labels = labels_of(last)
             if function.name in ("rate", "increase"):
