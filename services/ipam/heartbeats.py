@@ -44,6 +44,7 @@ OVERDUE_FRACTION: Final = 0.4
 """Share of ``stale_seconds`` after which a heartbeat is overdue. Agents send one every third."""
 WITNESSES: Final = 5
 """Number of agents whose probes decide whether a silent node is also unreachable."""
+WITNESS_SECONDS: Final = 1.0
 PAGE_BYTES: Final = 512 << 10
 """Half of the default ``max_payload`` of NATS."""
 
@@ -257,7 +258,7 @@ class Heartbeats:
     async def _find_unreachable(self) -> set[NodeName]:
         live = sorted(self.cache.agents - self.cache.stale.keys())
         chosen = random.sample(live, min(len(live), WITNESSES))
-        outcomes = await Fanout(self.bus, AGENT_STATUS, Empty()).gather(chosen, self._liveness.sweep_seconds)
+        outcomes = await Fanout(self.bus, AGENT_STATUS, Empty()).gather(chosen, WITNESS_SECONDS)
         return find_unreachable(each.health for each in outcomes.values() if isinstance(each, AgentStatus))
 
     async def _declare_dead(self, dead: RemoveDead) -> None:

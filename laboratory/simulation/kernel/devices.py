@@ -13,6 +13,9 @@ from itertools import count
 from socket import if_nameindex
 from typing import Any, Final, ParamSpec, TypeVar
 
+from cilia.abi import maps
+from cilia.contracts.agent import MapSummary
+from cilia.kernel.datapath.objects import LoadedObject
 from cilia.kernel.datapath.rcu import synchronize_rcu
 from laboratory.simulation.kernel.wireguard import MemoryWireguard
 from services.agent.base.datapath.loader.devices import NodeDevices, ensure_devices, reapply_host_settings, set_gateways
@@ -20,6 +23,7 @@ from services.agent.base.datapath.loader.encryption import DatapathEncryption
 from services.agent.base.datapath.netlink.addresses import DeviceAddress
 from services.agent.base.datapath.netlink.worker import Worker
 from services.agent.base.reconcile.plan import WriteResult
+from services.agent.core.api.mapview import summarise_maps
 from services.agent.core.endpoint.host_ends import repair_host_ends
 from services.agent.core.endpoint.mtu import change_pod_mtus
 from services.agent.core.endpoint.veth import PodLink, PodLinks
@@ -140,6 +144,16 @@ class MemoryDevices:
         }
 
 
+def _summarise_policy_map(objects: LoadedObject) -> tuple[MapSummary, ...]:
+    """Return the only map whose capacity the control plane asks for."""
+    name = maps.POLICY.name
+    return (
+        MapSummary(
+            name=name, kind="hash", key_bytes=0, value_bytes=0, entries=-1, max_entries=objects.max_entries(name)
+        ),
+    )
+
+
 class MemoryWorker(Worker):
     """A worker without a thread. A function runs immediately, and its result arrives after a delay.
 
@@ -147,7 +161,7 @@ class MemoryWorker(Worker):
     """
 
     def __init__(self, devices: MemoryDevices, pause: Callable[[], Awaitable[None]]) -> None:
-        self._doubles = devices.doubles()
+        self._doubles = {**devices.doubles(), summarise_maps: _summarise_policy_map}
         self._pause = pause
 
     async def run(self, function: Callable[P, R], *args: P.args, **kwargs: P.kwargs) -> R:
