@@ -149,7 +149,13 @@ def _summarise_policy_map(objects: LoadedObject) -> tuple[MapSummary, ...]:
     name = maps.POLICY.name
     return (
         MapSummary(
-            name=name, kind="hash", key_bytes=0, value_bytes=0, entries=-1, max_entries=objects.max_entries(name)
+            name=name,
+            kind="hash",
+            key_bytes=0,
+            value_bytes=0,
+            entries=-1,
+            memory_bytes=0,
+            max_entries=objects.max_entries(name),
         ),
     )
 
