@@ -73,7 +73,7 @@ async def run(config: Config) -> None:
                         log.info("starting again, because %s", first)
                         overrides = first.overrides
                     else:
-                        delay_seconds = restarts.record("the core", failure)
+                        is_first_run, delay_seconds = not has_state(config), restarts.record("the core", failure)
                 free_frozen_garbage()
 
 

@@ -167,7 +167,8 @@ class MemoryWorker(Worker):
     """
 
     def __init__(self, devices: MemoryDevices, pause: Callable[[], Awaitable[None]]) -> None:
-        self._doubles = {**devices.doubles(), summarise_maps: _summarise_policy_map}
+        self._doubles = devices.doubles()
+        self._doubles[summarise_maps] = _summarise_policy_map
         self._pause = pause
 
     async def run(self, function: Callable[P, R], *args: P.args, **kwargs: P.kwargs) -> R:
