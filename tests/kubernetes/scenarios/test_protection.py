@@ -121,6 +121,10 @@ def test_policy_verdicts_stay_unchanged_while_etcd_is_wiped(cluster, installatio
         history = block_until(lambda: (now := history_in(installation)) > history and now, seconds=SECONDS)  # noqa: B023
         report(f"round {number}: recovered after {time.monotonic() - began:.0f} s")
         assert (results() - before).keys() <= expected
+    servers = ("logs", "-l", f"{COMPONENT}=server", "--all-containers", "--tail=-1")
+    reasons = re.findall("rebuilding etcd at .*", installation.kubectl(*servers))
+    assert reasons
+    assert all("have lost their data" in each for each in reasons)
     namespace.start(pod("late", "node1"))
     report(str(dict(during := results() - before)))
     assert during.keys() == expected
