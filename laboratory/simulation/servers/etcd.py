@@ -112,7 +112,8 @@ class EtcdServer:
         response.header.cluster_id = self.disk.cluster_id
         if self.store.revision == before:
             return response, 0.0
-        self._synced = max(self._clock(), self._synced) + self.disk.sync_seconds
+        if self._synced - self._clock() <= self.disk.sync_seconds:  # else it joins the next sync
+            self._synced = max(self._clock(), self._synced) + self.disk.sync_seconds
         self._clock_watches()
         return response, self._synced - self._clock()
 

@@ -28,7 +28,7 @@ def publish(application):
     application.apply(
         manifest("CiliumNetworkPolicy", "outside", {"endpointSelector": {}, "egress": EGRESS}),
         manifest("CiliumNetworkPolicy", "shop", from_gateway),
-        service("web", selector={"app": "shop"}),
+        service("web", selector={"app": "shop"}, ipFamilyPolicy="SingleStack"),
         gateway(),
         route(),
     )
