@@ -25,6 +25,11 @@ EGRESS = [
 def publish(application):
     """Add the standing policies, and a gateway before a new pod. Return the gateway's address."""
     from_gateway = {"endpointSelector": {"matchLabels": {"app": "shop"}}, "ingress": [{"fromEntities": ["all"]}]}
+    replicas = {"matchExpressions": [{"key": "reserved:ingress", "operator": "Exists"}]}
+    rules = {"ingress": [{"fromEntities": ["all"]}], "egress": [{"toEntities": ["cluster"]}]}
+    application.cluster.apply(
+        manifest("CiliumClusterwideNetworkPolicy", "gateways", {"endpointSelector": replicas, **rules})
+    )
     application.apply(
         manifest("CiliumNetworkPolicy", "outside", {"endpointSelector": {}, "egress": EGRESS}),
         manifest("CiliumNetworkPolicy", "shop", from_gateway),
