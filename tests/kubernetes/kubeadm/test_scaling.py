@@ -27,9 +27,8 @@ def publish(application):
     from_gateway = {"endpointSelector": {"matchLabels": {"app": "shop"}}, "ingress": [{"fromEntities": ["all"]}]}
     replicas = {"matchExpressions": [{"key": "reserved:ingress", "operator": "Exists"}]}
     rules = {"ingress": [{"fromEntities": ["all"]}], "egress": [{"toEntities": ["cluster"]}]}
-    application.cluster.apply(
-        manifest("CiliumClusterwideNetworkPolicy", "gateways", {"endpointSelector": replicas, **rules})
-    )
+    policy = manifest("CiliumClusterwideNetworkPolicy", "gateways", {"endpointSelector": replicas, **rules})
+    application.cluster.apply(policy | {"apiVersion": "cilium.io/v2"})
     application.apply(
         manifest("CiliumNetworkPolicy", "outside", {"endpointSelector": {}, "egress": EGRESS}),
         manifest("CiliumNetworkPolicy", "shop", from_gateway),
