@@ -291,6 +291,10 @@ class Ipcache:
         """Return the pod of another node that has an address, if its row was received."""
         return self._pods.owner(address)
 
+    def older_claims(self, key: PodKey) -> Iterable[PodKey]:
+        """Return the pods that would get a pod's addresses back if it were removed."""
+        return (self._foreign.pods if cluster_of(key.node) else self._pods).older_claims(key)
+
     def feed_pods(self, upserts: Mapping[PodKey, PodAddresses], removes: Iterable[PodKey]) -> None:
         """Apply changes of the addresses table, ignoring the rows of this node."""
         for key in removes:

@@ -73,8 +73,8 @@ class PodEntries(Protocol):
         """Write pods' addresses, and return once they are in the map or the map is full."""
         ...
 
-    def remove_pods(self, keys: Iterable[PodKey]) -> None:
-        """Forget pods."""
+    def remove_pods(self, keys: Iterable[PodKey], has_left: Callable[[PodKey], bool]) -> None:
+        """Forget those pods that have left, so that no address returns to a former identity."""
         ...
 
 
@@ -181,9 +181,8 @@ class PeerAddresses:
         await self.wait(addresses, identity)
         for address in addresses:
             while self._entries.has_other_pod(address, identity):
-                key = self._entries.remote_pod_at(address)
-                if key is not None and key not in self._table.rows(str(key.identity)):
-                    self._entries.remove_pods([key])  # no row will follow, so the delay has no use
+                if key := self._entries.remote_pod_at(address):
+                    self._remove_departed([key])  # no row will follow, so the delay has no use
                 await asyncio.sleep(POLL_SECONDS)
 
     async def catch_up(self, revision: int) -> None:
@@ -202,7 +201,7 @@ class PeerAddresses:
                 break
 
     def _remove_departed(self, keys: Iterable[PodKey]) -> None:
-        self._entries.remove_pods([key for key in keys if key not in self._table.rows(str(key.identity))])
+        self._entries.remove_pods(keys, lambda key: key not in self._table.rows(str(key.identity)))
 
     def _sync_subscriptions(self) -> None:
         if not (changed := self._interest.take_changes()):

@@ -39,6 +39,13 @@ class RemotePods:
         claims = (key for key in found if among is None or key.identity in among)
         return max(claims, key=lambda key: self._rows[key] & _REVISION_MASK, default=None)
 
+    def older_claims(self, key: PodKey) -> Iterator[PodKey]:
+        """Yield the pods that claimed one of a pod's addresses before it did."""
+        row = self._rows.get(key, 0)
+        for address in _addresses(row):
+            claims = self._claims.values(address)
+            yield from (each for each in claims if self._rows[each] & _REVISION_MASK < row & _REVISION_MASK)
+
     def addresses_on(self, nodes: Iterable[NodeName]) -> Iterator[int]:
         """Yield the addresses of the pods on some nodes."""
         for node in nodes:

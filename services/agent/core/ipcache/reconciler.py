@@ -10,6 +10,7 @@ import logging
 import time
 from collections.abc import Awaitable, Callable, Collection, Iterable, Mapping
 from dataclasses import dataclass, field
+from itertools import chain
 from typing import Final, Protocol
 
 from cilia.contracts.identities import Reserved, is_own_node, is_pod, is_remote_node, is_reserved
@@ -187,9 +188,10 @@ class IpcacheReconciler(Reconciler[Prefix, Location]):
         if self.plan.pending:
             self.wake()  # to retry
 
-    def remove_pods(self, keys: Iterable[PodKey]) -> None:
-        """Forget pods of other nodes."""
-        self._ipcache.feed_pods({}, keys)
+    def remove_pods(self, keys: Iterable[PodKey], has_left: Callable[[PodKey], bool]) -> None:
+        """Forget those remote pods that have left, and also their predecessors that have."""
+        gone = [*filter(has_left, keys)]
+        self._ipcache.feed_pods({}, gone + [*filter(has_left, chain(*map(self._ipcache.older_claims, gone)))])
         self.wake()
 
     def remote_pod_at(self, address: str) -> PodKey | None:

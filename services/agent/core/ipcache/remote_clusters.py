@@ -27,14 +27,14 @@ class RemoteClusterEntries:
     def __init__(self) -> None:
         self.places = PrefixMap[Location]()
         self.shift = 0
-        self._pods = RemotePods()
+        self.pods = RemotePods()
         self._addresses = PrefixMap[bool]()
 
     def put_pod(self, key: PodKey, row: PodAddresses | None) -> Set[int]:
         """Store a pod's row, or remove it if None. Return its old and new addresses."""
-        addresses = self._pods.remove(key) if row is None else self._pods.put(key, row)
+        addresses = self.pods.remove(key) if row is None else self.pods.put(key, row)
         for address in addresses:
-            self._addresses.put(Prefix(address), self._pods.owner(address) is not None or None)
+            self._addresses.put(Prefix(address), self.pods.owner(address) is not None or None)
         return addresses
 
     def within(self, outer: Prefix) -> list[Prefix]:
@@ -54,6 +54,6 @@ class RemoteClusterEntries:
             return place
         if prefix.length == HOST_BITS and not place.flags & IpcacheFlag.UNPLACED:
             first = place.identity >> self.shift << self.shift
-            if key := self._pods.owner(prefix.address, among=range(first, first + (1 << self.shift))):
+            if key := self.pods.owner(prefix.address, among=range(first, first + (1 << self.shift))):
                 return place._replace(identity=key.identity, owner=owner_number(key.node, key.id))
         return place._replace(owner=number) if number or is_named or self.places.get(prefix) else None

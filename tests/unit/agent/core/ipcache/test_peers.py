@@ -31,8 +31,8 @@ class Entries:
     async def put_pods(self, upserts: Mapping[PodKey, PodAddresses]) -> None:
         self.pods.update(upserts)
 
-    def remove_pods(self, keys: Iterable[PodKey]) -> None:
-        for key in keys:
+    def remove_pods(self, keys: Iterable[PodKey], has_left) -> None:
+        for key in filter(has_left, keys):
             self.pods.pop(key, None)
 
 

@@ -220,3 +220,14 @@ async def test_pod_gateways_have_host_identity() -> None:
     async with running(agent.reconciler.run):
         agent.reconciler.set_pod_gateways([ip_to_int("10.1.0.1")])
         await until(lambda: agent.identity(Prefix(ip_to_int("10.1.0.1"))) == Reserved.HOST)
+
+
+async def test_address_does_not_return_to_an_identity_that_its_pod_has_left() -> None:
+    agent, relabelled = Agent(), PodKey(WEB, A, KEY.id)
+    async with running(agent.reconciler.run):
+        agent.reconciler.feed_nodes({A: NODE_A}, ())
+        await agent.reconciler.put_pods({KEY: ROW, relabelled: PodAddresses(ROW.ipv4, since=Revision(7))})
+        assert agent.identity(REMOTE_POD) == WEB
+        agent.reconciler.remove_pods([relabelled], lambda _: True)
+        await turns()
+        assert agent.identity(REMOTE_POD) is None
