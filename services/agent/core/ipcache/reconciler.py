@@ -191,7 +191,7 @@ class IpcacheReconciler(Reconciler[Prefix, Location]):
     def remove_pods(self, keys: Iterable[PodKey], has_left: Callable[[PodKey], bool]) -> None:
         """Forget those remote pods that have left, and also their predecessors that have."""
         gone = [*filter(has_left, keys)]
-        self._ipcache.feed_pods({}, gone + [*filter(has_left, chain(*map(self._ipcache.older_claims, gone)))])
+        self._ipcache.feed_pods({}, [*gone, *filter(has_left, chain(*map(self._ipcache.older_claims, gone)))])
         self.wake()
 
     def remote_pod_at(self, address: str) -> PodKey | None:
