@@ -71,5 +71,6 @@ def test_ten_labelled_nodes_come_and_go_without_a_restart_or_a_failed_request(si
                 site.kubectl("delete", "node", *names)
                 site.report(f"{' and '.join(names)} came and went")
         assert {*responses} == {"shop"}
-    for pod in site.kubectl("get", "pods", "-o", "name").split():
-        assert not find_crashes(site.kubectl("logs", pod, "--all-containers")), pod
+    for node in cluster.nodes:
+        for pod in site.kubectl("get", "pods", "-o", "name", f"--field-selector=spec.nodeName={node.name}").split():
+            assert not find_crashes(site.kubectl("logs", pod, "--all-containers")), pod
