@@ -50,7 +50,8 @@ class Churn:
         reached = [ClientPath(flow.client, flow.target) for flow in self._flows[gone.name] if _sends(flow)]
         for pod in (terminating, self.steady):
             for flow in self._flows[pod.name]:
-                assert _backend_of(flow) == pod.name, f"{ClientPath(flow.client, flow.target)} lost {pod.name}"
+                found = _backend_of(flow)
+                assert found == pod.name, f"{ClientPath(flow.client, flow.target)} lost {pod.name}: {found}"
         load.wait_for_more(0)  # the flow that began before the change
         answered = load.answered[terminating.name]
         load.wait_for_more(len(self.ways))
