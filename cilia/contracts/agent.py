@@ -19,6 +19,7 @@ from cilia.contracts.networks import NetworkMembership
 from cilia.contracts.node_health import NodeHealth
 from cilia.contracts.pod_pools import NO_CHOICE, PoolChoice
 from cilia.contracts.realisation import Postponed
+from cilia.contracts.recovery import Checkpoint
 from cilia.contracts.tables import PolicyEntry, PolicyKey
 
 
@@ -203,6 +204,8 @@ class PolicyEnforced(Empty, frozen=True, omit_defaults=True):
     """Why the policy of a local identity does not work yet."""
     postponed: Postponed | None = None
     """Set while the node enforces all denials of its policies, but not all permissions."""
+    checkpoint: Checkpoint = Checkpoint()
+    """The revisions that the agent confirms are those of an etcd with this checkpoint."""
 
 
 class EndpointState(StrEnum):

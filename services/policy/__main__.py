@@ -90,8 +90,8 @@ async def run_replica(config: Config, resolver: EngineResolver, parse: Parse) ->
         informer, metrics = _make_informer(resources, config, resolver), Metrics()
         keys, ledger, progressed = informer.keys, informer.ledger, informer.progressed
         history, capacities = History(etcd, keys.policy_revisions), MapCapacities(bus)
-        confirm = mirror.confirm_complete
-        waiter = RevisionWaiter(bus, ledger, reach=informer.reach, confirm=confirm, progressed=progressed)
+        confirm, verify = mirror.confirm_complete, mirror.barrier.verify_witness
+        waiter = RevisionWaiter(bus, ledger, informer.reach, confirm, verify, progressed)
         newest = _measure_propagation(resources, waiter, metrics)
         services, secrets = ResolvedServices(informer), SecretRequests(bus, informer, make_vault(resources))
         _register_metrics(metrics, informer)

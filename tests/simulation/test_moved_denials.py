@@ -174,3 +174,14 @@ def test_changes_that_cannot_leak_cost_no_request(tmp_path, monkeypatch):
         assert asked
 
     play(tmp_path, scenario)
+
+
+@pytest.mark.parametrize("is_back", [False, True])
+def test_wait_covers_a_denial_that_moves_on_before_its_node_has_it(is_back):
+    first, second = ("b<c", "d>c") if is_back else ("d>c", "b<c")
+    skipping, lagging = ("node2", "node1") if is_back else ("node1", "node2")
+    faults = f"3 kill {skipping}", f"3 freeze {lagging}", f"5 start {skipping}", f"12 thaw {lagging}"
+    warm_up = (
+        f"1.{step} apply other c<{app}" for step, app in enumerate("abab")
+    )  # so that each replica knows the nodes
+    check("0 pod node1 only d", *warm_up, f"4 apply p {first}", f"4.5 apply p {second}", *faults)

@@ -9,6 +9,8 @@ from cilia.contracts.realisation import Realised, WaitRealised
 from laboratory.balancing.control import text_of
 from laboratory.balancing.manifests import address_pool, service
 from laboratory.bgp.manifests import cilium_object, l2_policy
+from laboratory.simulation.world.history import parse
+from laboratory.simulation.world.simulation import simulate
 from tests.simulation.test_recovery import play
 
 RULES = """
@@ -63,3 +65,13 @@ def test_wait_for_a_pod_pool_lasts_until_ipam_applies_it(tmp_path):
         assert (await wait(scene, "loadbalancer", changed)).complete
 
     play(tmp_path, scenario)
+
+
+def test_wait_does_not_trust_the_revisions_of_an_etcd_that_was_restored_meanwhile():
+    history = (
+        *("0 pod node1 client a", "0 pod node2 server b", "2 backup"),
+        *(f"{3 + step / 10} apply other c<{'ad'[step % 2]}" for step in range(20)),
+        *("8 restore offline", "8.5 apply p b<c"),
+    )
+    outcome = simulate(1, parse("\n".join(history)))
+    assert not outcome.failure, "\n".join((outcome.failure, *outcome.trace.lines))

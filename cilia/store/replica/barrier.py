@@ -13,7 +13,7 @@ from typing import Final
 
 from nats.aio.msg import Msg
 
-from cilia.contracts.ids import history_of
+from cilia.contracts.ids import NodeName, history_of
 from cilia.contracts.keys import Keys
 from cilia.contracts.recovery import CHECKPOINT_HEADER, Checkpoint
 from cilia.runtime.concurrency.notify import Broadcast
@@ -175,6 +175,10 @@ class Barrier:
             Unavailable: The request must not be served from this replica's current state.
         """
         checkpoint = Checkpoint.parse((request.headers or {}).get(CHECKPOINT_HEADER, ""))
+        await self.verify_witness(NodeName(request.reply.removeprefix(_AGENT_INBOXES).partition(".")[0]), checkpoint)
+
+    async def verify_witness(self, node: NodeName, checkpoint: Checkpoint) -> None:
+        """Like :meth:`verify`, for a checkpoint that an agent has sent in a response."""
         if await self._has_checkpoint(checkpoint, self._received, self._revision):
             return
         keys = self._keys
@@ -184,10 +188,9 @@ class Barrier:
             raise Recovering
         if not await self._has_checkpoint(checkpoint, marks, now):
             mark = partial(put_mark, keys, self._service, history_of(checkpoint.revision) + 1)
-            node = request.reply.removeprefix(_AGENT_INBOXES).partition(".")[0]
             writes = (mark(Step.HELD), mark(Step.WITNESS, node))
             if (await self._etcd.txn(Txn((unchanged_prefix(keys.histories, now),), writes))).succeeded:
-                log.error("etcd has lost revision %d, which %s has seen", checkpoint.revision, request.reply)
+                log.error("etcd has lost revision %d, which %s has seen", checkpoint.revision, node)
             raise Recovering
 
     async def _has_checkpoint(self, checkpoint: Checkpoint, marks: Marks, now: int) -> bool:

@@ -49,6 +49,13 @@ class Cautions:
         """Whether some node may lack such a revision."""
         return bool(self.latest) and not self._is_settled(self.latest)
 
+    def covering(self, revision: Revision) -> Revision:
+        """Return the revision that the nodes must reach before the denials of ``revision`` hold.
+
+        A node may skip a revision. If the next one moves a denial, only the other end enforces it.
+        """
+        return self.latest if self.latest > revision and self.is_pending else revision
+
     def concerns(self, pod: Peer) -> bool:
         """Return True if one of the pending revisions may have granted a pod a permission."""
         return any(selects(each, pod) for each in self._subjects)

@@ -9,7 +9,7 @@ import logging
 import time
 from collections.abc import Awaitable, Callable, Container, Set
 from contextlib import suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from functools import partial
 from typing import Final
 
@@ -23,10 +23,12 @@ from cilia.bus.rpc.node_poll import summarize_reasons, wait_seconds
 from cilia.contracts.agent import AGENT_POLICY_WAIT, AwaitPolicy, PolicyEnforced, RuleNeeds
 from cilia.contracts.ids import Identity, NodeName, Revision
 from cilia.contracts.realisation import Acknowledgement, Realised, WaitKnown, WaitRealised
+from cilia.contracts.recovery import Checkpoint
 from cilia.runtime.concurrency.notify import Broadcast, finishes_within
 from cilia.runtime.concurrency.time_slice import TimeSlice, run_sliced
 from cilia.runtime.errors import Failure
 from cilia.store.kvstore import Restored
+from cilia.store.replica.barrier import Recovering
 from services.policy.realisation.ledger import RealisationLedger
 
 log = logging.getLogger(__name__)
@@ -51,8 +53,12 @@ class RevisionWaiter:
     """Waits until this replica has resolved a revision."""
     confirm: Callable[[], Awaitable[object]]
     """Checks that etcd has not been restored from a backup since this replica read it."""
+    verify: Callable[[NodeName, Checkpoint], Awaitable[None]]
+    """Checks that etcd was not restored before this replica started."""
     progressed: Broadcast
     """Notified on resolved revisions and on acknowledgements."""
+    _witnesses: dict[NodeName, Checkpoint] = field(default_factory=dict)
+    """The unverified checkpoints of the nodes' first confirmations."""
 
     async def wait(self, request: WaitRealised, subjects: Container[Identity] | None = None) -> Realised:
         """Wait until all affected nodes enforce a revision. On timeout, return the stragglers.
@@ -61,7 +67,6 @@ class RevisionWaiter:
             subjects: If given, do not wait for a node that fails to enforce only other subjects.
         """
         revision = request.revision or self.ledger.newest
-        has_realised = partial(self.ledger.has_realised, revision=revision)
         excused, reasons = set[NodeName](), dict[NodeName, str]()
 
         def on_stuck(node: NodeName, response: PolicyEnforced) -> None:
@@ -73,19 +78,22 @@ class RevisionWaiter:
             async with asyncio.timeout(wait_seconds(request.timeout_seconds)):
                 await self.reach(revision)
                 while True:
-                    if not (late := await self._find_late(revision, excused)):
+                    awaited = self.ledger.cautions.covering(revision)
+                    if not (late := await self._find_late(awaited, excused)):
                         progress = await self.progress(revision, excused)
-                        if progress.complete and await self._is_current():
+                        is_covered = self.ledger.cautions.covering(revision) <= awaited
+                        if progress.complete and is_covered and await self._is_current():
                             return progress
                         late = list(progress.stragglers)
                     have_to_prove = not self.ledger.unproven.isdisjoint(late)
+                    has_realised = partial(self.ledger.has_realised, revision=awaited)
                     if have_to_prove or not await self._wait_for_nodes(late, has_realised, POLL_AFTER_SECONDS):
-                        await self._poll_nodes(late, revision, on_stuck)
+                        await self._poll_nodes(late, awaited, on_stuck)
         except TimeoutError:
-            progress = await self.progress(revision, excused)
-            known = {node: POSTPONES for node in progress.stragglers if self.ledger.postpones(node, revision)}
+            progress = await self.progress(awaited := self.ledger.cautions.covering(revision), excused)
+            known = {node: POSTPONES for node in progress.stragglers if self.ledger.postpones(node, awaited)}
             known |= {node: reasons[node] for node in progress.stragglers if reasons.get(node)}
-            return replace(progress, complete=False, reasons=summarize_reasons(known))
+            return replace(progress, revision=revision, complete=False, reasons=summarize_reasons(known))
 
     async def _find_late(self, revision: Revision, excused: Set[NodeName]) -> list[NodeName]:
         """Return the stragglers of :meth:`progress`, without the cost of describing all nodes."""
@@ -108,8 +116,11 @@ class RevisionWaiter:
     async def _is_current(self) -> bool:
         """Return False if etcd was restored, so that this replica's revisions are invalid."""
         try:
+            while self._witnesses:
+                await self.verify(*(witness := next(iter(self._witnesses.items()))))
+                self._witnesses.pop(witness[0], None)
             await self.confirm()
-        except Restored as error:
+        except (Restored, Recovering) as error:
             log.info("failed to check whether the nodes enforce a policy change, will retry: %s", error)
             await asyncio.sleep(RESTORE_POLL_SECONDS)
             return False
@@ -178,13 +189,15 @@ class RevisionWaiter:
     ) -> None:
         """Ask nodes whether they enforce all policy up to a revision."""
         revision, delay_seconds = max(revision, self.ledger.start_revision), 0.05
-        postponed = dict(self.ledger.postponed)
+        postponed, unproven = dict(self.ledger.postponed), self.ledger.unproven
 
         def report(node: NodeName, outcome: PolicyEnforced | Failure) -> None:
             nonlocal delay_seconds
             if isinstance(outcome, PolicyEnforced) and self.ledger.postponed.get(node) is postponed.get(node):
                 self.ledger.record_postponed(node, outcome.postponed)  # else an acknowledgement may be newer
             if isinstance(outcome, PolicyEnforced) and not outcome.obstacles:
+                if node in unproven:
+                    self._witnesses[node] = outcome.checkpoint
                 self.ledger.record_confirmed(node, revision, time.time_ns())
             elif isinstance(outcome, PolicyEnforced) and on_stuck:
                 on_stuck(node, outcome)

@@ -38,11 +38,15 @@ class Waits:
             self.ledger,
             reach=self.reach,
             confirm=self.confirm,
+            verify=self.verify,
             progressed=self.progressed,
         )
 
     async def reach(self, revision: Revision) -> None:
         await self.progressed.wait_until(lambda: self.sequence >= revision)
+
+    async def verify(self, _node, _checkpoint) -> None:
+        pass
 
     async def confirm(self) -> None:
         if self.is_restored:

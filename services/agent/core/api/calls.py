@@ -32,6 +32,7 @@ from cilia.contracts.ids import NodeName, Revision
 from cilia.contracts.kernel_drops import AGENT_ENDPOINT_PLACE, EndpointPlace
 from cilia.contracts.messages import Empty, OwnCertificate, Problem, ProblemCode
 from cilia.contracts.node_addresses import AGENT_NODES_WAIT, AwaitNodeAddresses
+from cilia.contracts.recovery import Checkpoint
 from cilia.contracts.replicas import PROCESS_CERTIFICATE
 from cilia.kernel.datapath.objects import LoadedObject
 from cilia.runtime.errors import Refused
@@ -64,6 +65,7 @@ class Api:
         objects: LoadedObject,
         status: StatusCollector,
         readers: Worker,
+        checkpoint: Callable[[], Checkpoint],
         sends_deny_responses: bool = False,
     ) -> None:
         """Create the handlers for a node.
@@ -82,6 +84,7 @@ class Api:
         self._objects = objects
         self._collector = status
         self._readers = readers
+        self._checkpoint = checkpoint
         self._sends_deny_responses = sends_deny_responses
 
     def calls(self) -> Calls:
@@ -192,7 +195,7 @@ class Api:
             for find in self._policy.obstacle_finders:
                 obstacles |= await find(request.needs)
             obstacles |= {each: str(refusal) for each, refusal in self._policy.refused.items()}
-            return PolicyEnforced(obstacles, self._policy.postponements.state)
+            return PolicyEnforced(obstacles, self._policy.postponements.state, self._checkpoint())
         for refusal in self._policy.refused.values():
             raise refusal
         if self._policy.unconfirmed:

@@ -75,6 +75,7 @@ class ApiSubsystem(Subsystem):
             endpoints=endpoints,
             policy=policy.reconciler,
             ipcache=ipcache,
+            checkpoint=lambda: node.bus.checkpoint,
             objects=kernel.objects,
             status=status,
             readers=kernel.readers,

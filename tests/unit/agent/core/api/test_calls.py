@@ -9,6 +9,7 @@ import pytest
 from cilia.contracts.agent import AwaitPrefixes, EndpointReference, EndpointState, MapQuery
 from cilia.contracts.ids import Identity, NodeName, Revision
 from cilia.contracts.messages import Empty, ProblemCode
+from cilia.contracts.recovery import Checkpoint
 from cilia.contracts.tables import PolicyEntry, PolicyKey
 from cilia.runtime.errors import Refused
 from services.agent.core.api.calls import Api
@@ -54,6 +55,7 @@ class Setting:
             endpoints=cast(EndpointSubsystem, self.node),
             policy=policy or cast(PolicyReconciler, FakePolicy(self.node)),
             ipcache=cast(IpcacheSubsystem, self.ipcache),
+            checkpoint=Checkpoint,
             objects=FakeObjects().loaded,
             status=cast(Any, None),
             readers=cast(Any, None),
