@@ -72,6 +72,7 @@ class TrafficHolds:
     Args:
         renew_flows: Makes the data plane re-evaluate the flows of an address.
         wait_for_policies: Waits until this node enforces a revision, for its pods and itself.
+        caution_of: Returns the latest revision that may have moved a denial of an identity.
     """
 
     def __init__(
@@ -85,8 +86,9 @@ class TrafficHolds:
         nodes: TableSubscriber[NodeName, Node],
         renew_flows: Callable[[int], None],
         wait_for_policies: Callable[[Revision], Awaitable[None]],
+        caution_of: Callable[[Identity], int],
     ) -> None:
-        self._wait_for_policies = wait_for_policies
+        self._wait_for_policies, self._caution_of = wait_for_policies, caution_of
         self._bus = bus
         self._node = node
         self.table = table
@@ -97,8 +99,8 @@ class TrafficHolds:
         self._inherited = set(table.entries)
         """Endpoints with entries of the previous agent, whose nodes are not known yet."""
         self._previous = previous
-        self._revisions: dict[Identity, Revision] = {}
-        """The revision that the policy component last named for each identity."""
+        self._revisions: dict[Identity, tuple[Revision, int]] = {}
+        """The revision that the policy component last named for each identity, and its caution."""
         self._known_here = {pod.identity for pod in endpoints if pod.id not in self._inherited}
         """Identities whose pods need not wait for a revision on this node."""
         self._wakeup = Wakeup()
@@ -234,16 +236,18 @@ class TrafficHolds:
     async def _find_hold(
         self, pod: Pod, revision: Revision, labels: list[tuple[str, ...]], *, may_ask_all: bool
     ) -> _Hold:
+        caution = self._caution_of(pod.identity)
         while (listed := await list_confirming_nodes(self._bus, pod, revision, labels)) is None:
             if may_ask_all and len(self._rows) <= MAX_UNLISTED_NODES:
-                return _Hold(self._revisions.get(pod.identity, revision), set(self._rows))
+                named, before = self._revisions.get(pod.identity, (revision, 0))
+                return _Hold(named if caution == before else Revision(max(named, caution)), set(self._rows))
             await asyncio.sleep(RETRY_SECONDS)
         if len(self._revisions) >= MAX_REMEMBERED:
             self._revisions.clear()
             self._known_here.clear()
-        if self._revisions.get(pod.identity) != listed.revision:
+        if self._revisions.get(pod.identity, (0, 0))[0] != listed.revision:
             self._known_here.discard(pod.identity)
-        self._revisions[pod.identity] = listed.revision
+        self._revisions[pod.identity] = listed.revision, caution
         rows = self._rows  # their names take no further memory
         return _Hold(listed.revision, {rows[each].name if each in rows else each for each in listed.confirming})
 

@@ -170,6 +170,7 @@ class EndpointSubsystem(Subsystem):
                 nodes=node.tables.nodes,
                 renew_flows=table.renew,
                 wait_for_policies=policy.wait_revision,
+                caution_of=lambda identity: node.tables.resolved.caution(str(identity)),
             )
             opened.callback(holds.close)
             parts = LifecycleDeps(

@@ -47,6 +47,7 @@ class Cluster:
 
     def restart(self):
         table = HoldMap(self.objects)
+        self.caution = 0
         self.holds = TrafficHolds(
             self,
             "n1",
@@ -55,6 +56,7 @@ class Cluster:
             endpoints=self.endpoints,
             nodes=self,
             renew_flows=self.renewed.append,
+            caution_of=lambda _: self.caution,
             wait_for_policies=self.wait_for_policies,
         )
 
@@ -209,3 +211,14 @@ async def test_new_pod_waits_for_its_own_host_policy_and_is_held_for_the_address
     cluster.dead.clear()
     await cluster.run_a_while()
     assert cluster.held() == []
+
+
+@pytest.mark.parametrize(("caution", "awaited"), [(7, 5), (8, 8)])
+@in_fake_time
+async def test_without_policy_component_nodes_must_reach_a_later_change_that_may_have_moved_a_denial(caution, awaited):
+    cluster = Cluster()
+    cluster.caution = 7
+    await cluster.connect()
+    cluster.dead, cluster.caution = {"policy", "n2"}, caution
+    await cluster.connect()
+    assert set(HoldMap(cluster.objects).entries[VAULT.id].values()) == {awaited}
