@@ -335,6 +335,8 @@ def test_current_replicas_end_the_wait_for_a_silent_node(tmp_path):
     async def scenario(scene: Scene) -> None:
         await scene.acts.backup()
         await scene.acts.pod("node2", "new", "new")
+        for app in "abcdef":  # so that ipam finds an older etcd even after identity has written its rows back
+            await scene.acts.relabel("new", app)
         await scene.acts.kill("node2")
         await scene.acts.restore()
         await scene.wait_for_mark(Step.RELEASED)
