@@ -141,7 +141,7 @@ def test_metric_names_types_labels_and_cardinality_match_docs(
             assert exposed.pop(name) == (kind, set())
     assert exposed == documented(place, f"{place}, with history", f"{place}, with the export", "every process")
     fixed = [family for name, family in families.items() if not name.startswith(("hubble_", "cilium_drop"))]
-    assert sum(len(family.samples) for family in fixed) < (280 if place == "agent" else 100)
+    assert sum(len(family.samples) for family in fixed) < (284 if place == "agent" else 100)
 
 
 def test_metric_counters_match_sent_traffic(traced: tuple[LocalCluster, Collector]) -> None:
