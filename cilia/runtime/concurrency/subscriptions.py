@@ -16,7 +16,7 @@ class Subscriptions:
     """The subscriptions of one part.
 
     An exception in a callback of a :class:`Signal` fails the part, and not the task that emits.
-    From then on the part gets no signals, and whoever waits for it gets ``Unavailable``.
+    The part then gets no more signals, and a task that waits for it gets ``Unavailable``.
     """
 
     def __init__(self, part: str) -> None:

@@ -92,6 +92,6 @@ class ClaimQueries:
             self._queries[key] = query._replace(due_at=now + HEARTBEAT_SECONDS / 2, remaining=query.remaining - 1)
             if query.remaining == 1:
                 del self._queries[key]
-            # An agent that has returned may no longer use the page.
+            # An agent that is back renews its own claims, and these may not be among them.
             if key[0] not in speaking and now - query.heard_at < self._absence_seconds:
                 yield query.mac, QUERY_MAGIC + query.advert.pack().removeprefix(MAGIC)
